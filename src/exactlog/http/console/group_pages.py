@@ -37,6 +37,7 @@ from exactlog.http.models import (
     Name,
     NewOffset,
     PartitionIndex,
+    ResetOffset,
     ShortText,
     TopicName,
 )
@@ -82,18 +83,24 @@ class _ResetChoice(Input, frozen=True, kw_only=True):
     time: ShortText = ""
 
     def chosen(self) -> dict[str, object]:
-        return {name: getattr(self, name) for name in _ResetChoice.__struct_fields__}
+        """Return the fields, without an offset or a time that is left over from another choice."""
+        unused = {"offset", "time"} - {self.to}
+        return {name: getattr(self, name) for name in _ResetChoice.__struct_fields__ if name not in unused}
 
 
 class _ResetQuery(_ResetChoice, frozen=True):
     id: Name
-    changed: bool = False
+    changed: Literal["form", "offsets"] | None = None
 
 
 class _ResetForm(_ResetChoice, frozen=True):
-    """Only the confirmation sends `offsets`, the preview as JSON. It is applied even if the log has grown."""
+    """Only the confirmation sends `offsets`, the preview as JSON. It is applied even if the log has grown.
+
+    `moves` has the old and the new offsets that the preview showed.
+    """
 
     offsets: str | None = None
+    moves: str | None = None
 
 
 async def _groups(exchange: Exchange) -> Response:
@@ -175,33 +182,41 @@ async def _preview_reset(exchange: Exchange) -> Response:
         {"topic": each.topic, "partition": each.partition, "offset": each.new_offset, "log_id": each.log_id}
         for each in preview
     ]
-    encoded = msgspec.json.encode(offsets).decode()
-    return render(exchange, "group_reset", group=group, query=query, preview=preview, offsets=encoded)
+    encoded, moves = msgspec.json.encode(offsets).decode(), _moves(preview)
+    return render(exchange, "group_reset", group=group, query=query, preview=preview, offsets=encoded, moves=moves)
+
+
+def _moves(resets: Sequence[ResetOffset]) -> str:
+    return ",".join(f"{each.committed_offset}:{each.new_offset}" for each in resets)
 
 
 def _wanted(query: _ResetQuery, group: GroupDetail, now_ms: int) -> list[NewOffset]:
-    if (query.to == "offset") != (query.offset is not None) or (query.to == "time") != bool(query.time):
-        raise invalid("the new position does not match the fields", "Fill in an offset or a time only if you chose it.")
+    if (query.to == "offset" and query.offset is None) or (query.to == "time" and not query.time):
+        raise invalid(f"the new {query.to} is missing", "Enter it, or choose another position.")
     names = [query.topic] if query.topic else sorted({each.topic for each in group.offsets})
     if not names:
         raise invalid(f"group {group.group} has no offsets yet", "Enter a topic.")
-    time = parse_typed_time(query.time, now_ms=now_ms) if query.time else None
-    offset: int | Literal["start", "end"] | None = query.offset
+    time = parse_typed_time(query.time, now_ms=now_ms) if query.to == "time" else None
+    offset: int | Literal["start", "end"] | None = query.offset if query.to == "offset" else None
     if query.to in ("start", "end"):
         offset = query.to
     return [NewOffset(topic=name, partition=query.partition, offset=offset, time=time) for name in names]
 
 
 async def _reset(exchange: Exchange) -> Response:
-    """Apply the preview, whose fields are in the address. If the form has other ones, preview those instead."""
+    """Apply the preview, whose fields are in the address. If those or the offsets have changed, preview again."""
     query, form = exchange.query(_ResetQuery, is_form=True), exchange.form(_ResetForm)
     if form.offsets is None or form.chosen() != query.chosen():
-        changed = None if form.offsets is None else "true"
+        changed = None if form.offsets is None else "form"
         return redirect(exchange, "/group/reset", id=query.id, changed=changed, **form.chosen())
     try:
         offsets = msgspec.json.decode(form.offsets, type=prepared(list[NewOffset]))
     except msgspec.DecodeError as error:
         raise invalid(f"invalid offsets: {error}") from error
+    if form.moves is not None:
+        current = await groups.reset_group(exchange.caller, query.id, offsets, is_applied=False)
+        if _moves(current.offsets) != form.moves:
+            return redirect(exchange, "/group/reset", id=query.id, changed="offsets", **form.chosen())
     await groups.reset_group(exchange.caller, query.id, offsets, is_applied=True)
     return redirect(exchange, "/group", id=query.id, reset="true")
 
