@@ -14,7 +14,7 @@ from starlette.responses import Response
 
 from exactlog.broker.topics.topic_registry import Topic
 from exactlog.client.redrive_plan import topics_read_by
-from exactlog.core.group.share.dead_letter_format import DeadLetter, redriven_record
+from exactlog.core.group.share.dead_letter_format import DeadLetter, redriven_for, redriven_record
 from exactlog.core.model.authorization import Operation
 from exactlog.core.model.errors import NotFoundError
 from exactlog.core.model.ids import TopicPartition
@@ -167,7 +167,10 @@ async def _edit(exchange: Exchange) -> Response:
     group_id = None if original.letter is None else original.letter.group_id
     notes: list[str] = []
     readers = await name_readers(exchange.caller, group_id, partitions_of(original.target), notes)
-    return render(exchange, "record_edit", original=original, readers=readers, notes=notes)
+    only_for = redriven_for(original.record.headers, topic=original.target.name)
+    if original.letter is not None and original.letter.is_from_processor:
+        only_for = group_id
+    return render(exchange, "record_edit", original=original, readers=readers, only_for=only_for, notes=notes)
 
 
 async def _resend(exchange: Exchange) -> Response:

@@ -156,7 +156,13 @@ def moved_headers(headers: Headers, *, source: str, target: str) -> Headers:
 
 
 def is_redriven_for_another_group(headers: Iterable[tuple[str, bytes | None]], *, group_id: str, topic: str) -> bool:
-    """Return whether the group must skip a record that it read from `topic`.
+    """Return whether the group must skip a record that it read from `topic`."""
+    named_group = redriven_for(headers, topic=topic)
+    return named_group is not None and named_group != group_id
+
+
+def redriven_for(headers: Iterable[tuple[str, bytes | None]], *, topic: str) -> str | None:
+    """Return the only processor's group that handles a record of `topic`, or None if all of them do.
 
     A header that names another topic was forwarded by an application. Such a record is new to every group.
     """
@@ -164,8 +170,8 @@ def is_redriven_for_another_group(headers: Iterable[tuple[str, bytes | None]], *
         if name == REDRIVE_HEADER and value is not None:
             named_topic, _, named_group = value.decode(errors="replace").partition(":")
             if named_topic == topic and named_group:
-                return named_group != group_id
-    return False
+                return named_group
+    return None
 
 
 def without_redrive_header(headers: Iterable[tuple[str, _Value]]) -> list[tuple[str, _Value]]:
