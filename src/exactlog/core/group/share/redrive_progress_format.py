@@ -11,6 +11,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
+from exactlog.core.group.limits import REDRIVE_SUFFIX
 from exactlog.core.model.errors import DecodeError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.type_preparation import prepared
@@ -81,3 +82,13 @@ def decode_redrive_progress(offset: int, metadata: str) -> RedriveProgress:
         raise DecodeError(f"the progress of redrives has an unknown format: {metadata!r}", hint=hint) from None
     skipped = {TopicPartition(name, at): first for name, own in stored.skipped.items() for at, first in own.items()}
     return RedriveProgress(offset, skipped, set(stored.resent))
+
+
+def count_corrected(group_id: str, metadata: str, *, start: int) -> int:
+    """Count the letters from `start` on that a redrive's group has finished, although its offset is before them."""
+    if not group_id.endswith(REDRIVE_SUFFIX):
+        return 0
+    try:
+        return sum(offset >= start for offset in decode_redrive_progress(start, metadata).resent)
+    except DecodeError:  # the group must still be described, and a redrive reports the error
+        return 0
