@@ -97,6 +97,7 @@ def render(exchange: Exchange, template: str, **values: object) -> Response:
             may=Rights(exchange.caller),
             new_token=exchange.server.submissions.new_token,
             rejection=exchange.rejection,
+            is_posted=exchange.scope["method"] == "POST",
             typed=typed,
         )
     )

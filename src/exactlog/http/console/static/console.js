@@ -19,6 +19,9 @@ document.addEventListener("htmx:before:swap", (event) => {
   if (isReading()) event.preventDefault();
 });
 
+// A rejected form is the response to a POST, for which Back would show the browser's error. This turns it into a GET.
+if ("posted" in document.body.dataset) history.replaceState(null, "", location.href);
+
 // After Back, a browser restores a form's text, but loads the page again and so gets a new token. That would write the
 // record twice, for example after a lost response. So the history entry keeps the token with which it was submitted.
 const submitted = document.getElementById("submitted");
