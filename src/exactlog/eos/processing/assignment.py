@@ -15,11 +15,12 @@ from confluent_kafka import TopicPartition
 
 from exactlog.eos.blocks import retry_pause_s
 from exactlog.eos.consumer_state import PartitionKey
-from exactlog.eos.processing.batch import Handled, Output, count_records, memory_bytes, records_of
+from exactlog.eos.processing.batch import Handled, Output, memory_bytes
 from exactlog.eos.processing.partition import PartitionState, PendingRecord
+from exactlog.eos.processing.records import Record, count_records, records_of
 from exactlog.eos.processing.status import WaitReasons
 
-# ruff: noqa: ANN401  a Message's accessors are typed as optional
+# ruff: noqa: ANN401  the consumer
 
 _RANK: Final = attrgetter("rank")
 # A worker's delayed partitions share the total equally, but each gets at least the minimum.
@@ -115,7 +116,7 @@ class Assignment:
         partition.unhandled += admitted
         return admitted
 
-    def _keep_waiting(self, partition: PartitionState, record: Any) -> None:
+    def _keep_waiting(self, partition: PartitionState, record: Record) -> None:
         partition.waiting.append(record)
         partition.waiting_bytes += memory_bytes(record)
         if partition.waiting_bytes >= self._waiting_bytes_max():

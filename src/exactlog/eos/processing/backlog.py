@@ -66,5 +66,5 @@ class InitialBacklog:
         if partition.waiting and (
             self._delays.due_ms(partition.waiting[0]) > self._began_ms or gate.waits_for_test_clock(partition)
         ):
-            return min(end, int(partition.waiting[0].offset()))
+            return min(end, partition.waiting[0].offset())
         return end

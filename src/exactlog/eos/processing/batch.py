@@ -1,15 +1,15 @@
 """The handled records that wait for their transaction, and their output."""
 
-from collections.abc import Awaitable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Iterable, Mapping
 from typing import Any, Final, TypeAlias
 
 from exactlog.core.group.share.dead_letter_format import without_redrive_header
-from exactlog.core.log.positions import ReadPosition
 from exactlog.core.model.awaitables import DONE
 from exactlog.core.model.errors import ConfigError
 from exactlog.eos.consumer_state import PartitionKey
+from exactlog.eos.processing.records import Record, headers_of
 
-# ruff: noqa: ANN401  a Message's accessors are typed as optional, and each database has its own type of connection
+# ruff: noqa: ANN401  each database has its own type of connection
 
 Data: TypeAlias = bytes | str | None
 Output: TypeAlias = tuple[str, Data, Data, int, int, list[tuple[str, Data]] | None]
@@ -104,71 +104,15 @@ def _late_use(action: str, errors: list[ConfigError]) -> ConfigError:
     return error
 
 
-Handled: TypeAlias = tuple[Any, list[Output]]
-"""A consumed message, a `RecordList` or a `StoredRecord`, and its output."""
+Handled: TypeAlias = tuple[Record, list[Output]]
+"""A record and its output."""
 
 
-class StoredRecord:
-    """Replaces the message of a record whose output was loaded from the database."""
-
-    def __init__(self, partition: PartitionKey, offset: int, epoch: int | None) -> None:
-        self._partition = partition
-        self._offset = offset
-        self._epoch = epoch
-
-    def topic(self) -> str:
-        return self._partition[0]
-
-    def partition(self) -> int:
-        return self._partition[1]
-
-    def offset(self) -> int:
-        return self._offset
-
-    def leader_epoch(self) -> int | None:
-        return self._epoch
-
-
-class RecordList:
-    """Stands for the records of one call of a batch handler, with the last one's position and the first one's time."""
-
-    __slots__ = ("leader_epoch", "offset", "partition", "records", "timestamp", "topic")
-
-    def __init__(self, records: Sequence[Any]) -> None:
-        self.records = records
-        last = records[-1]
-        self.topic, self.partition, self.offset = last.topic, last.partition, last.offset
-        self.leader_epoch, self.timestamp = last.leader_epoch, records[0].timestamp
-
-    def headers(self) -> None:
-        return None
-
-
-def records_of(record: Any) -> Sequence[Any]:
-    return record.records if type(record) is RecordList else (record,)
-
-
-def count_records(records: Sequence[Any]) -> int:
-    return len(records) + sum(len(each.records) - 1 for each in records if type(each) is RecordList)
-
-
-def partition_of(record: Any) -> PartitionKey:
-    return record.topic(), record.partition()
-
-
-def headers_of(record: Any) -> Any:
-    try:
-        return record.headers()
-    except (SystemError, UnicodeDecodeError):  # confluent-kafka cannot return a name that is not UTF-8
-        record.set_headers([])
-        return []
-
-
-def input_bytes(record: Any) -> int:
+def input_bytes(record: Record) -> int:
     return len(record) + _size_of([record.key()], headers_of(record))
 
 
-def memory_bytes(record: Any) -> int:
+def memory_bytes(record: Record) -> int:
     return input_bytes(record) + _RECORD_OVERHEAD_BYTES
 
 
@@ -183,12 +127,5 @@ def _size_of(parts: list[object], headers: Iterable[Iterable[object]] | None) ->
     return sum(len(part) for part in parts if isinstance(part, bytes | str))
 
 
-def last_records(batch: Iterable[Handled]) -> dict[PartitionKey, Any]:
+def last_records(batch: Iterable[Handled]) -> dict[PartitionKey, Record]:
     return {(record.topic(), record.partition()): record for record, _ in batch}
-
-
-def position_after(record: Any, earlier: ReadPosition) -> ReadPosition:
-    """Return the position after a record, given another position in the same log."""
-    offset = record.offset() + 1
-    compacted_end = earlier.compacted_end if earlier.compacted_end > offset else 0
-    return ReadPosition(offset, earlier.topic_id, record.leader_epoch(), compacted_end)

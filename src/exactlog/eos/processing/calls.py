@@ -12,26 +12,19 @@ from asyncio import CancelledError
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from time import monotonic
-from typing import TYPE_CHECKING, Any, NamedTuple, cast
+from typing import TYPE_CHECKING, NamedTuple, cast
 
-from exactlog.core.group.retry_format import retry_step_of
+from exactlog.core.group.retry_format import Header, retry_step_of
 from exactlog.core.group.share.dead_letter_format import is_redriven_for_another_group
 from exactlog.core.model.awaitables import DONE
 from exactlog.core.model.errors import ConfigError
 from exactlog.core.model.metrics import Histogram
-from exactlog.eos.processing.batch import (
-    BATCH_BYTES_MAX,
-    Handled,
-    Output,
-    ProcessorTransaction,
-    SkippedOutput,
-    count_records,
-    headers_of,
-)
+from exactlog.eos.processing.batch import BATCH_BYTES_MAX, Handled, Output, ProcessorTransaction, SkippedOutput
 from exactlog.eos.processing.crash_point import crash_if_requested
 from exactlog.eos.processing.event_loops import RunCoroutine
 from exactlog.eos.processing.handler_tasks import complete
 from exactlog.eos.processing.job import ProcessorJob
+from exactlog.eos.processing.records import Record, count_records, headers_of
 
 if TYPE_CHECKING:
     from exactlog.eos.processing.tracing import CallSpan, CallTracer
@@ -73,7 +66,7 @@ class HandlerCaller:
 
     def handle(
         self,
-        records: Sequence[Any],
+        records: Sequence[Record],
         seconds: float,
         db: object = None,
         after_each: Callable[[list[Output]], None] | None = None,
@@ -89,7 +82,7 @@ class HandlerCaller:
             crash_if_requested()
         return outcome
 
-    async def handle_async(self, record: object) -> CallResults:
+    async def handle_async(self, record: Record) -> CallResults:
         """Handle one record in the current task. The handler must be async."""
         job = self._job
         if (shown := self._to_show(record, headers) if (headers := headers_of(record)) else record) is None:
@@ -129,7 +122,7 @@ class HandlerCaller:
             for each in durations_s:
                 histogram.observe(each)
 
-    def _to_show(self, record: Any, headers: Any) -> Any:  # noqa: ANN401  a Message and its headers
+    def _to_show(self, record: Record, headers: list[Header]) -> Record | None:
         """Return what the handler gets for a record with headers, or None if it is a copy for another group."""
         options, topic = self._job.options, record.topic()
         if retry_step_of(topic) is None:
@@ -140,7 +133,7 @@ class HandlerCaller:
 
     def _handle(  # noqa: C901, PLR0912, PLR0915  a further call would slow down each record
         self,
-        records: Sequence[Any],
+        records: Sequence[Record],
         seconds: float,
         db: object,
         after_each: Callable[[list[Output]], None] | None,

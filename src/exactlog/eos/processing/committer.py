@@ -22,10 +22,11 @@ from time import monotonic
 from exactlog.eos.errors import FatalError
 from exactlog.eos.processing import failures
 from exactlog.eos.processing.assignment import Assignment
-from exactlog.eos.processing.batch import DeadLetterOutput, Output, RecordList, count_records, output_bytes
+from exactlog.eos.processing.batch import DeadLetterOutput, Output, output_bytes
 from exactlog.eos.processing.clients import ClientPair
 from exactlog.eos.processing.interruptions import AbortedError, OutputRejectedError
 from exactlog.eos.processing.partition import PendingRecord
+from exactlog.eos.processing.records import RecordList, count_records
 from exactlog.eos.processing.retries import give_up
 from exactlog.eos.processing.run_state import RunState
 

@@ -1,21 +1,20 @@
 """Describes a record's failure: in the log, in an error, in a retry topic or in a dead letter."""
 
-from typing import Any, Final
+from typing import Final
 
 from exactlog.core.group.retry_format import RetrySource, encode_retry_headers
 from exactlog.core.group.share.dead_letter_format import processor_letter_headers
 from exactlog.eos.errors import RecordFailedError
-from exactlog.eos.processing.batch import ANY_PARTITION, CURRENT_TIME, DeadLetterOutput, RecordList, RetryOutput
+from exactlog.eos.processing.batch import ANY_PARTITION, CURRENT_TIME, DeadLetterOutput, RetryOutput
 from exactlog.eos.processing.interruptions import OutputRejectedError
 from exactlog.eos.processing.options import ProcessorOptions
-
-# ruff: noqa: ANN401  a Message's accessors are typed as optional
+from exactlog.eos.processing.records import Record, RecordList
 
 _REASON_CHARACTERS_MAX: Final = 1_000
 LETTER_HINT: Final = "Make that topic accept it."
 
 
-def failure_output(options: ProcessorOptions, record: Any, error: BaseException) -> DeadLetterOutput:
+def failure_output(options: ProcessorOptions, record: Record, error: BaseException) -> DeadLetterOutput:
     """Return a failed record's copy for its next step, or its letter. Raises `RecordFailedError` if it has neither."""
     original = options.delays.original(record)
     if (topic := options.delays.next_retry_topic(record)) is not None:
@@ -44,7 +43,7 @@ def is_outage(options: ProcessorOptions, error: BaseException) -> bool:
     return isinstance(error, options.wait_on) and not isinstance(error, OutputRejectedError)
 
 
-def describe(record: Any) -> str:
+def describe(record: Record) -> str:
     if isinstance(record, RecordList):
         first = record.records[0].offset()
         return f"the records at offsets {first} to {record.offset()} of {record.topic()}-{record.partition()}"
@@ -57,7 +56,7 @@ def reason_of(error: BaseException) -> str:
     return f"{type(error).__name__}: {error}"[:_REASON_CHARACTERS_MAX]
 
 
-def record_failed(record: Any, error: BaseException, hint: str) -> RecordFailedError:
+def record_failed(record: Record, error: BaseException, hint: str) -> RecordFailedError:
     message = f"cannot process {describe(record)}: {reason_of(error)}"
     return RecordFailedError(
         message, topic=record.topic(), partition=record.partition(), offset=record.offset(), hint=hint

@@ -7,6 +7,7 @@ from exactlog.eos.processing.assignment import Assignment
 from exactlog.eos.processing.batch import BATCH_BYTES_MAX, Handled
 from exactlog.eos.processing.clients import POLL_S
 from exactlog.eos.processing.partition import PendingRecord
+from exactlog.eos.processing.records import RecordList
 
 
 def release_due(assignment: Assignment) -> None:
@@ -35,7 +36,7 @@ def finish_first(assignment: Assignment, ready: Sequence[PendingRecord], handled
     count = 0
     for record, outputs in handled:
         pending = ready[count]
-        count += 1 if record is pending.record else pending.partition.join(record)
+        count += pending.partition.join(record) if type(record) is RecordList else 1
         assignment.finish(pending, outputs)
     return count
 

@@ -5,8 +5,8 @@ from collections.abc import Iterable
 
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.core.topic_kinds import TopicSampler, read_warning
-from exactlog.eos.processing.batch import headers_of
 from exactlog.eos.processing.partition import PartitionState
+from exactlog.eos.processing.records import headers_of
 
 _log = logging.getLogger("exactlog.eos")
 

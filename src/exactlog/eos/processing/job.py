@@ -1,12 +1,13 @@
 """The changing state that a `Processor` shares with its current run."""
 
 from time import sleep
-from typing import Any, Final
+from typing import Final
 
 from exactlog.eos.processing.certificates import CertificateWatch
 from exactlog.eos.processing.list_limits import ListLimits
 from exactlog.eos.processing.metrics import ProcessorMetrics
 from exactlog.eos.processing.options import ProcessorOptions
+from exactlog.eos.processing.records import Record
 from exactlog.eos.processing.status import WaitReasons
 
 _PAUSE_STEP_S: Final = 0.1
@@ -36,7 +37,7 @@ class ProcessorJob:
         self.may_refill = False
         self.discards_output = False
         self.is_stopping = False
-        self.running_calls: dict[object, tuple[Any, float, object]] = {}
+        self.running_calls: dict[object, tuple[Record, float, object]] = {}
 
     @property
     def topics(self) -> list[str]:

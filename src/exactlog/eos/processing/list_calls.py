@@ -12,23 +12,15 @@ A list of one is just its record, so it takes the same path as with `handle=`: r
 
 from collections.abc import Callable, Sequence
 from time import monotonic
-from typing import Any
 
 from exactlog.core.group.retry_format import retry_step_of
-from exactlog.eos.processing.batch import (
-    BATCH_BYTES_MAX,
-    Handled,
-    Output,
-    RecordList,
-    headers_of,
-    partition_of,
-    records_of,
-)
+from exactlog.eos.processing.batch import BATCH_BYTES_MAX, Handled, Output
 from exactlog.eos.processing.calls import CallResults, HandlerCaller
 from exactlog.eos.processing.event_loops import RunCoroutine
 from exactlog.eos.processing.failures import is_outage
 from exactlog.eos.processing.interruptions import OutputRejectedError
 from exactlog.eos.processing.job import ProcessorJob
+from exactlog.eos.processing.records import Record, RecordList, headers_of, partition_of, records_of
 
 
 class ListCaller(HandlerCaller):
@@ -51,7 +43,7 @@ class ListCaller(HandlerCaller):
 
     def handle(
         self,
-        records: Sequence[Any],
+        records: Sequence[Record],
         seconds: float,
         db: object = None,
         after_each: Callable[[list[Output]], None] | None = None,
@@ -92,7 +84,7 @@ class ListCaller(HandlerCaller):
                 break
         return CallResults(handled)
 
-    def _next_list(self, records: Sequence[Any], start: int) -> Sequence[Any]:
+    def _next_list(self, records: Sequence[Record], start: int) -> Sequence[Record]:
         """Return the consecutive records of one partition from `start` on. One that is skipped is alone."""
         topic, index = partition = partition_of(records[start])
         if retry_step_of(topic) is not None:  # the originals of its neighbors may be in other partitions

@@ -7,10 +7,10 @@ search from the full length would repeat up to a thousand good ones for each of 
 
 import logging
 from collections.abc import Sequence
-from typing import Any
 
 from exactlog.eos.consumer_state import PartitionKey
-from exactlog.eos.processing.batch import BATCH_BYTES_MAX, partition_of
+from exactlog.eos.processing.batch import BATCH_BYTES_MAX
+from exactlog.eos.processing.records import Record, partition_of
 
 _logger = logging.getLogger("exactlog.eos")
 
@@ -33,7 +33,7 @@ class ListLimits:
         elif partition in self._limits and 2 * output_bytes <= BATCH_BYTES_MAX:
             self._limits[partition] = min(2 * self._limits[partition], self._records_max)
 
-    def halve(self, records: Sequence[Any], error: BaseException) -> None:
+    def halve(self, records: Sequence[Record], error: BaseException) -> None:
         partition = partition_of(records[0])
         self._limits[partition], self._suspects[partition] = 1, len(records)
         if len(records) > 1 and type(error) not in self._logged:  # an error that only lists cause would stay unseen

@@ -31,7 +31,6 @@ from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.errors import RecordFailedError
 from exactlog.eos.processing.admin import TopicAdmin
 from exactlog.eos.processing.assignment import Assignment
-from exactlog.eos.processing.batch import partition_of
 from exactlog.eos.processing.certificates import RENEWED
 from exactlog.eos.processing.clients import ClientPair, is_missing_group
 from exactlog.eos.processing.committer import BatchCommitter
@@ -40,6 +39,7 @@ from exactlog.eos.processing.delays.gate import DelayGate
 from exactlog.eos.processing.interruptions import DatabaseOutageError, RestartNeededError
 from exactlog.eos.processing.partition import PartitionState
 from exactlog.eos.processing.positions import StartPoint
+from exactlog.eos.processing.records import partition_of
 from exactlog.eos.processing.run_state import RunState
 from exactlog.eos.processing.serial_dispatch import SerialDispatcher
 

@@ -13,14 +13,14 @@ offset would pass a record without output, and a crash would lose it.
 
 from collections import deque
 from dataclasses import dataclass, field
-from typing import Any
 
 from msgspec import Struct
 
 from exactlog.core.log.positions import PartitionHistory, ReadPosition
 from exactlog.eos.consumer_state import PartitionKey
-from exactlog.eos.processing.batch import Output, RecordList
+from exactlog.eos.processing.batch import Output
 from exactlog.eos.processing.call_order import CallOrder
+from exactlog.eos.processing.records import Record, RecordList
 
 
 class PendingRecord(Struct, eq=False):
@@ -34,7 +34,7 @@ class PendingRecord(Struct, eq=False):
         rejections: how often a transaction with only this output was rejected.
     """
 
-    record: Any
+    record: Record
     partition: "PartitionState"
     rank: int = 0
     outputs: list[Output] | None = None
@@ -72,7 +72,7 @@ class PartitionState:
 
     key: PartitionKey
     delay_ms: int | None = None
-    waiting: deque[Any] = field(default_factory=deque)
+    waiting: deque[Record] = field(default_factory=deque)
     waiting_bytes: int = 0
     unhandled: deque[PendingRecord] = field(default_factory=deque)
     handled: deque[PendingRecord] = field(default_factory=deque)

@@ -18,13 +18,14 @@ from exactlog.core.log.positions import PartitionHistory, ReadPosition, check_co
 from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.processing.admin import TIMEOUT_S, TopicAdmin
 from exactlog.eos.processing.assignment import Assignment
-from exactlog.eos.processing.batch import Handled, position_after
+from exactlog.eos.processing.batch import Handled
 from exactlog.eos.processing.clients import POLL_S
 from exactlog.eos.processing.histories import HistoryFetcher
 from exactlog.eos.processing.interruptions import RestartNeededError
 from exactlog.eos.processing.job import ProcessorJob
 from exactlog.eos.processing.partition import PartitionState, PendingRecord
 from exactlog.eos.processing.processor_format import GroupOffset, encode_metadata
+from exactlog.eos.processing.records import position_after
 from exactlog.eos.processing.sql.database_check import DatabaseCheck
 from exactlog.eos.processing.stable_offsets import decode_offsets, stable_offsets
 from exactlog.eos.processing.starts import StartResolver

@@ -7,6 +7,7 @@ from exactlog.eos.processing.assignment import Assignment
 from exactlog.eos.processing.batch import Output, RetryOutput
 from exactlog.eos.processing.job import ProcessorJob
 from exactlog.eos.processing.partition import PendingRecord
+from exactlog.eos.processing.records import Record
 from exactlog.eos.processing.run_state import RunState
 
 _logger = logging.getLogger("exactlog.eos")
@@ -29,7 +30,7 @@ def retry_later(job: ProcessorJob, assignment: Assignment, pending: PendingRecor
     return True
 
 
-def give_up(run: RunState, record: object, error: BaseException) -> list[Output]:
+def give_up(run: RunState, record: Record, error: BaseException) -> list[Output]:
     """Return the retry or the dead letter that replaces a record's output. Raises `RecordFailedError`."""
     letter = failures.failure_output(run.job.options, record, error)
     if run.sql is not None:

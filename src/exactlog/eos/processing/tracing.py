@@ -5,16 +5,16 @@ it stays in the trace without any code here, and so does its redrive.
 """
 
 import logging
-from typing import Any, Final
+from typing import Final
 
 from opentelemetry import context, propagate, trace
 
 from exactlog import __version__
-from exactlog.eos.processing.batch import Output, RecordList, headers_of
+from exactlog.core.group.retry_format import Header
+from exactlog.eos.processing.batch import Output
 from exactlog.eos.processing.failures import describe
 from exactlog.eos.processing.job import ProcessorJob
-
-# ruff: noqa: ANN401  a Message and its headers
+from exactlog.eos.processing.records import Record, RecordList, headers_of
 
 _logger = logging.getLogger("exactlog.eos")
 
@@ -29,7 +29,7 @@ class CallTracer:
         self._job = job
         self._tracer = trace.get_tracer("exactlog", __version__)
 
-    def begin(self, record: Any, headers: Any) -> "CallSpan":
+    def begin(self, record: Record, headers: list[Header] | None) -> "CallSpan":
         operation = "refill" if self._job.discards_output else "process"
         attributes: dict[str, str | int] = {
             "messaging.system": "kafka",
@@ -52,7 +52,7 @@ class CallTracer:
         return CallSpan(span, parent)
 
 
-def _context_of(record: Any, headers: Any) -> context.Context:
+def _context_of(record: Record, headers: list[Header] | None) -> context.Context:
     """Return a record's context. It starts empty, or a span around `run` would join all records into one trace."""
     # The first header of a name wins, because an agent's producer appends its own to the one that the sender chose.
     carrier = {name: value.decode(errors="replace") for name, value in reversed(headers or ()) if value is not None}

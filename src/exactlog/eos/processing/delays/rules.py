@@ -12,9 +12,8 @@ from typing import Any
 
 from exactlog.core.group.retry_format import Header, RetrySource, RetryStep, decode_retry_headers, retry_step_of
 from exactlog.core.model.clock import Clock
-from exactlog.eos.processing.batch import CURRENT_TIME, Output, headers_of
-
-# ruff: noqa: ANN401  a Message's accessors are typed as optional
+from exactlog.eos.processing.batch import CURRENT_TIME, Output
+from exactlog.eos.processing.records import Record, headers_of
 
 
 class Delays:
@@ -61,20 +60,19 @@ class Delays:
             return [0, *self.steps_ms[:step]][-1]
         return self.topics_ms.get(topic)
 
-    def due_ms(self, record: Any) -> int:
-        timestamp_ms: int = record.timestamp()[1]
-        return timestamp_ms + (self.delay_ms(record.topic()) or 0)
+    def due_ms(self, record: Record) -> int:
+        return record.timestamp()[1] + (self.delay_ms(record.topic()) or 0)
 
-    def age_s(self, record: Any) -> float | None:
+    def age_s(self, record: Record) -> float | None:
         """Return the time since a record became due, or None if it has no timestamp."""
         return (self.now_ms() - self.due_ms(record)) / 1000 if record.timestamp()[1] > 0 else None
 
-    def next_retry_topic(self, record: Any) -> str | None:
+    def next_retry_topic(self, record: Record) -> str | None:
         """Return the topic in which a failed record waits, or None if it has used all steps."""
         step = self.step_of(record.topic()) + 1
         return self.retry_topic(step) if step <= len(self.steps_ms) else None
 
-    def original(self, record: Any) -> Any:
+    def original(self, record: Record) -> Record:
         """Return the record that the handler sees and a dead letter names. Raises `DecodeError`."""
         if self.step_of(record.topic()) and (found := decode_retry_headers(headers_of(record) or ())):
             return OriginalRecord(record, *found)
@@ -84,7 +82,7 @@ class Delays:
 class OriginalRecord:
     """Presents a retry record as the message of the first call. An offset to commit must never come from it."""
 
-    def __init__(self, copy: Any, source: RetrySource, headers: list[Header]) -> None:
+    def __init__(self, copy: Record, source: RetrySource, headers: list[Header]) -> None:
         self._copy = copy
         self._source = source
         self._headers = headers or None
@@ -110,8 +108,14 @@ class OriginalRecord:
     def set_headers(self, headers: list[Header] | None) -> None:
         self._headers = headers
 
+    def key(self) -> bytes | None:
+        return self._copy.key()
+
+    def value(self) -> bytes | None:
+        return self._copy.value()
+
     def __len__(self) -> int:
         return len(self._copy)
 
-    def __getattr__(self, name: str) -> Any:
+    def __getattr__(self, name: str) -> Any:  # noqa: ANN401  any other method of a Message
         return getattr(object.__getattribute__(self, "_copy"), name)  # `copy` and `pickle` ask before `__init__`

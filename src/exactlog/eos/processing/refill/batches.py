@@ -10,14 +10,15 @@ needs. So a record is given up only when every unfinished partition has failed s
 import logging
 from collections import Counter
 from itertools import takewhile
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from exactlog.core.model.errors import DataLossError
 from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.processing import failures, inbox
-from exactlog.eos.processing.batch import BATCH_DURATION_S_MAX, Handled, partition_of
+from exactlog.eos.processing.batch import BATCH_DURATION_S_MAX, Handled
 from exactlog.eos.processing.job import ProcessorJob
 from exactlog.eos.processing.partition import PendingRecord
+from exactlog.eos.processing.records import Record, partition_of
 from exactlog.eos.processing.refill.letters import DeadLetterIndex
 from exactlog.eos.processing.refill.reader import RangeReader
 from exactlog.eos.processing.starts import report_loss
@@ -25,7 +26,6 @@ from exactlog.eos.processing.starts import report_loss
 if TYPE_CHECKING:
     from exactlog.eos.processing.sql.calls import SqlHandlerCaller
 
-# ruff: noqa: ANN401  a Message's accessors are typed as optional
 
 _logger = logging.getLogger("exactlog.eos")
 
@@ -69,7 +69,7 @@ class RefillDispatcher:
             if error is not None and not self._job.is_stopping:
                 self._handle_failure(ready[count], error)
 
-    def _check_letters(self, first: Any) -> None:
+    def _check_letters(self, first: Record) -> None:
         self._begun.add(partition_of(first))
         if self._letters.may_lack_one_from(first):
             report_loss(

@@ -14,15 +14,13 @@ from collections.abc import Mapping
 from functools import cached_property
 from itertools import accumulate
 from math import inf
-from typing import Any, Final
+from typing import Final
 
 from exactlog.core.group.share.dead_letter_format import decode_dead_letter
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.eos.consumer_state import PartitionKey
-from exactlog.eos.processing.batch import headers_of, partition_of
 from exactlog.eos.processing.job import ProcessorJob
-
-# ruff: noqa: ANN401  a Message's accessors are typed as optional
+from exactlog.eos.processing.records import Record, headers_of, partition_of
 
 _CLOCK_SKEW_MS_MAX: Final = 60_000
 
@@ -48,7 +46,7 @@ class DeadLetterIndex:
         self._first_times_ms: dict[PartitionKey, int] = {}
         self._first_offsets: dict[tuple[PartitionKey, PartitionKey], int] = {}  # by the letter's partition and source
 
-    def add(self, message: Any) -> None:
+    def add(self, message: Record) -> None:
         delays = self._delays
         if (original := delays.original(message)) is not message:
             group, source, offset = self._group, partition_of(original), original.offset()
@@ -72,7 +70,7 @@ class DeadLetterIndex:
         if is_refilled_retry or key in self._last_steps or offset in self._ranges.get(source, ()):
             self._last_steps[key] = step
 
-    def has_one_for(self, record: Any) -> bool:
+    def has_one_for(self, record: Record) -> bool:
         """Return whether an input record or a retry has failed, and has moved on to a later step or a letter."""
         if not self._last_steps:
             return False
@@ -80,7 +78,7 @@ class DeadLetterIndex:
         last_step = self._last_steps.get((partition_of(original), original.offset(), _content_hash(record)), 0)
         return last_step > self._delays.step_of(record.topic())
 
-    def time_ms(self, record: Any) -> int:
+    def time_ms(self, record: Record) -> int:
         """Return a record's place in the refill. A timeout follows earlier input and its retries, as it did before."""
         due_ms = self._delays.due_ms(record)
         if record.topic() not in self._delays.topics_ms:
@@ -94,7 +92,7 @@ class DeadLetterIndex:
         pairs = sorted(self._retry_times_ms)
         return [first for first, _ in pairs], list(accumulate((retry for _, retry in pairs), max, initial=0))
 
-    def may_lack_one_from(self, record: Any) -> bool:
+    def may_lack_one_from(self, record: Record) -> bool:
         """Return whether a deleted letter may have been for this record, or for a later one of its partition."""
         step = self._delays.step_of(record.topic())
         later = (each for each in self._intact_from if self._step_of(each[0]) > step)
@@ -107,7 +105,7 @@ class DeadLetterIndex:
         """Return the step of a retry topic. A dead-letter topic comes after all steps."""
         return self._delays.step_of(topic) or inf
 
-    def _has_earlier_letter(self, partition: PartitionKey, record: Any) -> bool:
+    def _has_earlier_letter(self, partition: PartitionKey, record: Record) -> bool:
         """Look for a letter that is for an earlier record, or that was written before this record existed."""
         offset = self._first_offsets.get((partition, partition_of(record)))
         if offset is not None and offset <= record.offset():
@@ -116,6 +114,6 @@ class DeadLetterIndex:
         return time_ms is not None and time_ms + _CLOCK_SKEW_MS_MAX < record.timestamp()[1]
 
 
-def _content_hash(message: Any) -> int:
+def _content_hash(message: Record) -> int:
     """A letter can outlast its source topic, so its offset alone could name a record of a newer one."""
     return hash((message.key(), message.value()))

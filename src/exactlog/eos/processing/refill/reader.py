@@ -19,10 +19,11 @@ from confluent_kafka import KafkaException, TopicPartition
 from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.processing import inbox
 from exactlog.eos.processing.assignment import Assignment
-from exactlog.eos.processing.batch import BATCH_BYTES_MAX, memory_bytes, partition_of, records_of
+from exactlog.eos.processing.batch import BATCH_BYTES_MAX, memory_bytes
 from exactlog.eos.processing.clients import POLL_S, new_consumer
 from exactlog.eos.processing.job import ProcessorJob
 from exactlog.eos.processing.partition import PartitionState, PendingRecord
+from exactlog.eos.processing.records import Record, partition_of, records_of
 
 _WAITING_BYTES_MAX: Final = 64 * 2**20
 _FETCH_WAIT_MS: Final = 20
@@ -40,7 +41,9 @@ class RangeReader:
         retries: how often a failed record is tried again. A step of `retry_delays_s` counts, without its delay.
     """
 
-    def __init__(self, job: ProcessorJob, ranges: Mapping[PartitionKey, range], time_ms: Callable[[Any], int]) -> None:
+    def __init__(
+        self, job: ProcessorJob, ranges: Mapping[PartitionKey, range], time_ms: Callable[[Record], int]
+    ) -> None:
         self._ranges = ranges
         self._time_ms = time_ms
         self._certificates = job.certificates
@@ -135,5 +138,5 @@ class RangeReader:
         if self._is_at_end(event):
             self._fully_read.add(partition_of(event))
 
-    def _is_at_end(self, message: Any) -> bool:  # noqa: ANN401
-        return bool(message.offset() >= self._ranges[partition_of(message)].stop)
+    def _is_at_end(self, message: Record) -> bool:
+        return message.offset() >= self._ranges[partition_of(message)].stop

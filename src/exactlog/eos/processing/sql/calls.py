@@ -25,13 +25,14 @@ from typing import Any, Final, cast
 
 from exactlog.concurrency.held_tasks import start_task
 from exactlog.eos.processing.admin import TopicAdmin
-from exactlog.eos.processing.batch import Output, partition_of
+from exactlog.eos.processing.batch import Output
 from exactlog.eos.processing.calls import CallResults, HandlerCaller
 from exactlog.eos.processing.event_loops import RunCoroutine
 from exactlog.eos.processing.failures import LETTER_HINT, is_outage, record_failed
 from exactlog.eos.processing.interruptions import DatabaseOutageError, LookupInterruptedError, OutputRejectedError
 from exactlog.eos.processing.job import ProcessorJob
 from exactlog.eos.processing.list_calls import ListCaller
+from exactlog.eos.processing.records import Record, partition_of
 from exactlog.eos.processing.sql.output_checks import OutputValidator
 from exactlog.eos.processing.sql.progress import SqlProgress
 from exactlog.sql.errors import RejectedError, SerializationError
@@ -80,7 +81,7 @@ class SqlHandlerCaller:
         self._attempted = CallResults([])
         self._released: list[Output] | None = None  # identifies the last record whose savepoint may be released
 
-    def handle(self, records: Sequence[Any], seconds: float) -> CallResults:
+    def handle(self, records: Sequence[Record], seconds: float) -> CallResults:
         """Handle records as `HandlerCaller.handle` does, and commit their rows. Raises `DatabaseOutageError`."""
         self._checks.forget_old_rules()
         try:
@@ -101,7 +102,7 @@ class SqlHandlerCaller:
                 return again
         return CallResults(again.handled, cause, failed_count)
 
-    def commit_letter(self, record: object, letter: list[Output]) -> None:
+    def commit_letter(self, record: Record, letter: list[Output]) -> None:
         """Move the position past a failed record, with its dead letter as the output."""
         try:
             self.progress.run(partial(self._checks.check, letter))
@@ -110,7 +111,7 @@ class SqlHandlerCaller:
         self.progress.save(self.progress.after([(record, letter)]))
         self._job.metrics.count_batch(self._options.delays.age_s(record), 1, [letter])
 
-    def _outlast_conflicts(self, records: Sequence[Any], seconds: float) -> CallResults:
+    def _outlast_conflicts(self, records: Sequence[Record], seconds: float) -> CallResults:
         """Commit the first records. Halve them after a conflict, because a shorter transaction meets fewer writers."""
         repeats = 0
         while True:
@@ -139,7 +140,7 @@ class SqlHandlerCaller:
                     )
                 return outcome
 
-    def _commit(self, records: Sequence[Any], seconds: float) -> CallResults:
+    def _commit(self, records: Sequence[Record], seconds: float) -> CallResults:
         with self.progress.transaction(set(map(partition_of, records))) as changes:
             with self._database.lent() as connection:
                 self._database.execute(_SAVEPOINT)

@@ -28,7 +28,7 @@ from typing import Any, Final, TypeVar, cast
 from exactlog.core.journal.errors import Retriable
 from exactlog.core.log.positions import ReadPosition
 from exactlog.eos.consumer_state import PartitionKey
-from exactlog.eos.processing.batch import Handled, StoredRecord, last_records, position_after
+from exactlog.eos.processing.batch import Handled, last_records
 from exactlog.eos.processing.clients import POLL_S
 from exactlog.eos.processing.interruptions import DatabaseOutageError, PositionsChangedError
 from exactlog.eos.processing.job import ProcessorJob
@@ -40,6 +40,7 @@ from exactlog.eos.processing.processor_format import (
     encode_letter_topic,
     encode_progress,
 )
+from exactlog.eos.processing.records import StoredRecord, position_after
 from exactlog.sql.database import Database
 from exactlog.sql.errors import LockTimeoutError, SerializationError
 from exactlog.sql.failures import translating_errors
