@@ -14,9 +14,11 @@ from typing import Final
 from exactlog.sql.database import Database
 
 _TABLES: Final = (
-    "SELECT oid::regclass::text, has_table_privilege(oid, 'SELECT') FROM pg_class "
-    "WHERE relnamespace = pg_my_temp_schema() AND relkind = 'r'"
+    "SELECT objid::regclass::text, has_table_privilege(objid, 'SELECT') FROM pg_depend "
+    "WHERE refclassid = 'pg_namespace'::regclass AND refobjid = pg_my_temp_schema() "
+    "AND classid = 'pg_class'::regclass AND (SELECT relkind FROM pg_class WHERE oid = objid) = 'r'"
 )
+"""Lists the session's tables through pg_depend, because no index of pg_class starts with the schema."""
 
 
 class SharedTableError(Exception):

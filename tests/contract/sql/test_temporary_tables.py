@@ -5,7 +5,7 @@ import pytest
 from exactlog.eos.processing import serial_dispatch
 from exactlog.journal.projections import partition_worker
 from tests.contract.sql.test_sql_rules import on
-from tests.contract.sql.workers import POSTGRES, execute, insert
+from tests.contract.sql.workers import POSTGRES, execute, insert, scalar
 
 NUMBERS = [0, 1, 2, 3, 4]
 EMPTIED = "IF NOT EXISTS staged (number int) ON COMMIT DELETE ROWS"
@@ -75,3 +75,24 @@ def test_handler_may_take_a_role_that_cannot_read_its_temporary_table(service):
     service.run(handle)
 
     assert_each_once(service)
+
+
+@on(["postgresql-url"])
+@pytest.mark.parametrize("is_analyzed", [False, True])
+def test_check_for_temporary_tables_reads_no_catalog_rows_of_other_tables(service, is_analyzed):
+    def handle(number, db):
+        execute(db, "CREATE TEMP TABLE IF NOT EXISTS rates AS SELECT 1 AS rate")
+        rows_read[number] = scalar(db, f"SELECT {' + '.join(counters)}")
+
+    rows_read = {}
+    counters = [
+        f"pg_stat_get_xact_tuples_returned('{name}'::regclass)"
+        for name in ("pg_class", "pg_class_relname_nsp_index", "pg_depend", "pg_depend_reference_index")
+    ]
+    service.query("; ".join(f"CREATE TABLE other_{number} ()" for number in range(300)))
+    if is_analyzed:
+        service.query("ANALYZE pg_class, pg_depend")
+    service.send(NUMBERS)
+    service.run(handle)
+
+    assert rows_read[4] - rows_read[3] < 50
