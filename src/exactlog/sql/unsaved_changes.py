@@ -11,7 +11,6 @@ from typing import Final
 
 from sqlalchemy import Connection, event
 from sqlalchemy.orm import Session, SessionTransaction
-from sqlalchemy.orm.attributes import instance_state
 
 from exactlog.sql.guard import Guard
 
@@ -74,9 +73,13 @@ def _on_boundary(session: Session, *_: object) -> None:
 
 # A session has no event for `close`, which removes all its objects.
 @event.listens_for(Session, "pending_to_transient")
+def _on_removal_of_new(session: Session, _row: object) -> None:
+    _record(session, has_dropped=True)  # `is_modified` is false for a new row that has only default values
+
+
 @event.listens_for(Session, "persistent_to_detached")
 def _on_removal(session: Session, row: object) -> None:
-    if session.bind in _sessions and row is not None and instance_state(row).modified:
+    if session.bind in _sessions and row is not None and session.is_modified(row):
         _record(session, has_dropped=True)
 
 

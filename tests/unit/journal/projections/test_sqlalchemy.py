@@ -133,7 +133,7 @@ async def test_caught_error_of_a_session_is_reported_as_a_rollback(define, journ
         await define(add_if_new).run(follow=False)
 
 
-@pytest.mark.parametrize("change", ["insert", "update"])
+@pytest.mark.parametrize("change", ["insert", "insert-defaults", "update"])
 @pytest.mark.parametrize("is_closed", [True, False])
 async def test_session_that_is_not_committed_fails_its_event(define, journal, sql_view, change, is_closed):
     def handle(event, db):
@@ -141,6 +141,8 @@ async def test_session_that_is_not_committed_fails_its_event(define, journal, sq
         session = Session(db)
         if change == "insert":
             session.add(Seen(event="new"))
+        elif change == "insert-defaults":
+            session.add(Seen())
         else:
             session.get(Seen, "a").event = "changed"
         if is_closed:
@@ -160,6 +162,21 @@ async def test_session_that_only_reads_or_rolls_back_a_savepoint_passes(define, 
             row = session.get(Seen, "a")
         with Session(db) as session, suppress(exc.IntegrityError), session.begin_nested():
             session.add(Seen(event=row.event))
+
+    await journal.append(["a"])
+    await define(handle).run(follow=False)
+    assert await sql_view.events() == ["a"]
+
+
+@pytest.mark.parametrize("is_closed", [True, False])
+async def test_session_that_assigns_an_equal_value_needs_no_commit(define, journal, sql_view, is_closed):
+    def handle(event, db):
+        add(event, db)
+        session = Session(db)
+        row = session.get(Seen, "a")
+        row.event = "a"
+        if is_closed:
+            session.close()
 
     await journal.append(["a"])
     await define(handle).run(follow=False)
