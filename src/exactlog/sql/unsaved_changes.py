@@ -72,8 +72,8 @@ def _on_boundary(session: Session, *_: object) -> None:
 
 
 # A session has no event for `close`, which removes all its objects.
-@event.listens_for(Session, "pending_to_transient")
-def _on_removal_of_new(session: Session, _row: object) -> None:
+@event.listens_for(Session, "pending_to_transient", raw=True)  # the row may have been garbage collected
+def _on_removal_of_new(session: Session, _state: object) -> None:
     _record(session, has_dropped=True)  # `is_modified` is false for a new row that has only default values
 
 
