@@ -8,19 +8,16 @@ several causes, so a handler's error is tested in this order:
 2. The handler has exceeded a limit of time or size: its input fails. This precedes the test for an outage, because the
    server enforces some limits by closing the connection.
 3. The database is unavailable: the worker waits.
-4. A privilege is missing, in the database or on the broker: the worker stops.
-5. Otherwise the input fails.
+4. A privilege is missing in the database: the worker stops.
+5. Otherwise `client/handler_errors.py` decides.
 """
 
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Final
 
-from exactlog.client.denials import is_denial
-from exactlog.client.ports import AuthenticationError
-from exactlog.client.transactions import TransactionFailedError
+from exactlog.client.handler_errors import interrupts_projection
 from exactlog.core.journal.errors import Retriable
-from exactlog.core.model.errors import ExactlogError, OutcomeUnknownError
 from exactlog.sql.database import Database
 from exactlog.sql.errors import (
     ContentionError,
@@ -36,13 +33,6 @@ from exactlog.sql.sqlite_database import is_busy
 
 REPEATS_MAX: Final = 30
 """After this many `SerializationError`s in a row, a worker stops repeating immediately, and reports an outage."""
-
-
-def is_outage(error: BaseException) -> bool:
-    """Return whether an error comes from the broker or the database being unavailable, and not from the input."""
-    if isinstance(error, OutcomeUnknownError | TransactionFailedError | AuthenticationError):
-        return True
-    return isinstance(error, ExactlogError) and error.retryable
 
 
 @contextmanager
@@ -85,7 +75,7 @@ def blaming_handler(database: Database) -> Iterator[None]:
         check_not_interrupted(database, error)
         if exceeded_limit(database, error):
             raise RejectedError(error, is_limit=True) from error
-        if is_outage(error) or is_denial(error) or database.is_outage(error) or database.is_denied(error):
+        if interrupts_projection(error) or database.is_outage(error) or database.is_denied(error):
             raise
         if database.dialect == "postgresql" and not database.is_in_statement():
             # The server may have closed the connection of a slow handler. A statement lets the guard see why. Otherwise

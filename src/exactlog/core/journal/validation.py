@@ -27,6 +27,7 @@ REPEATED_BYTES_MAX: Final = 256 * 1024 * 1024
 _CHECKS: Final = ArgumentChecks(JournalInputError, JournalInputError)
 check_integer: Final = _CHECKS.integer
 check_text: Final = _CHECKS.text
+check_exception_types: Final = _CHECKS.exception_types
 check_number: Final = _CHECKS.number
 check_time_ms: Final = _CHECKS.time_ms
 

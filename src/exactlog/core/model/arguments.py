@@ -107,8 +107,18 @@ class ArgumentChecks(NamedTuple):
                     raise self.wrong_type(f"{name} must hold (name, value) pairs with a str name, not {pair!r:.80}")
         return pairs
 
+    def exception_types(self, name: str, values: object) -> tuple[type[BaseException], ...]:
+        """Return a collection of exception types. A single type is a collection of one."""
+        types = tuple(values) if isinstance(values, Iterable) else (values,)
+        if not all(isinstance(each, type) and issubclass(each, BaseException) for each in types):
+            message = f"{name} must hold exception types, not {values!r:.80}"
+            raise self._with_hint(message, f"for example, pass {name}=(ConnectionError, TimeoutError)")
+        return types
+
     def _not_a_list(self, name: str, values: object, hint: str) -> Exception:
-        message = f"{name} must be a list, not {type(values).__name__}"
+        return self._with_hint(f"{name} must be a list, not {type(values).__name__}", hint)
+
+    def _with_hint(self, message: str, hint: str) -> Exception:
         if issubclass(self.wrong_type, ExactlogError):
             return self.wrong_type(message, hint=hint)
         return self.wrong_type(f"{message}; {hint}")

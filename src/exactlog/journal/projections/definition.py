@@ -51,6 +51,7 @@ class Definition(Struct, frozen=True, kw_only=True):
     forget: Handler
     handler_block: Callable[[], AbstractContextManager[None]]
     attempts: int
+    wait_on: tuple[type[BaseException], ...]
     sets_aside: bool
     starts_at_end: bool
 

@@ -6,13 +6,14 @@ import time
 from collections.abc import Callable, Sequence
 from functools import partial
 from types import CoroutineType
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
+from exactlog.client.handler_errors import Reaction, WorkerKind, reaction_to
 from exactlog.concurrency.stalls import StallWatch, stack_of
 from exactlog.core.journal.erasure import Erased
-from exactlog.core.journal.errors import Fenced, ProjectionFailed
+from exactlog.core.journal.errors import Fenced, ProjectionFailed, Retriable
 from exactlog.core.journal.projection_format import (
     HEADER_KEY,
     REPEATED_CONFLICTS,
@@ -47,6 +48,15 @@ _BATCH_STEPS_MAX: Final = 1_000
 _BATCH_S: Final = 0.2
 """A batch ends after the event that exceeds this time, so that slow handlers do not hold the database's locks."""
 _BACKOFF_S: Final = Backoff(first=0.1, longest=30.0)
+_OUTAGE_BACKOFF_S: Final = Backoff(first=0.1, longest=5.0)
+
+
+class Outage(NamedTuple):
+    """The wait of a partition whose next event has met an error in `wait_on`."""
+
+    error: Retriable
+    began_at: float
+    calls: int
 
 
 class _Batch:
@@ -98,6 +108,7 @@ class PartitionWorker:
 
     Attributes:
         offset: the stored offset, when it was last loaded or committed.
+        outage: what the next event waits for, if anything. Other partitions continue meanwhile.
     """
 
     def __init__(
@@ -110,6 +121,7 @@ class PartitionWorker:
     ) -> None:
         self.topic_partition = topic_partition
         self.offset = 0
+        self.outage: Outage | None = None
         self._definition = definition
         self._target = target
         self._new_feed = new_feed
@@ -227,7 +239,7 @@ class PartitionWorker:
         first = feed.steps[0] if feed.steps else None
         if first is not None and (first.is_unreadable or first.failures >= self._definition.attempts):
             await self._give_up(feed, first)
-        elif first is not None and first.failures and time.monotonic() < self._retry_at:
+        elif first is not None and (first.failures or self.outage) and time.monotonic() < self._retry_at:
             return False
         else:
             await self._apply(feed)
@@ -263,25 +275,32 @@ class PartitionWorker:
                 raise
             _log.info("projection %s repeats a batch at half its size: %s", self._definition.name, error)
         except RejectedError as rejected:
-            if self._conflicts.is_contention(rejected.cause):
-                self._steps_max = max(1, batch.done // 2)
-                await self._record_conflicts(feed)
-            elif batch.current is None and batch.done > 1:  # the commit failed, so bisect to find the step
-                self._steps_max = batch.done // 2
-            elif batch.current is not None and batch.done and rejected.is_limit:  # it may succeed alone
-                batch.current.error = rejected.cause
-            elif steps:
-                self._note_failure(batch.current or steps[0], rejected.cause)
-            else:
-                raise rejected.cause from None
+            await self._note_rejection(feed, batch, rejected)
         else:
             feed.remove(batch.done)
+            self.outage = None
             self._stall.note_progress()
             self._repeats = 0
             self._conflicts = Conflicts(self._definition.name)
             self._steps_max = min(_BATCH_STEPS_MAX, self._steps_max * 2)
         finally:
             self._batch = None
+
+    async def _note_rejection(self, feed: PartitionFeed, batch: _Batch, rejected: RejectedError) -> None:
+        is_outage = reaction_to(rejected.cause, WorkerKind.PROJECTION, self._definition.wait_on) is Reaction.WAIT
+        if self._conflicts.is_contention(rejected.cause):
+            self._steps_max = max(1, batch.done // 2)
+            await self._record_conflicts(feed)
+        elif batch.current is None and batch.done > 1:  # the commit failed, so bisect to find the step
+            self._steps_max = batch.done // 2
+        elif batch.current is not None and batch.done and (rejected.is_limit or is_outage):
+            batch.current.error = rejected.cause  # it may succeed alone
+        elif feed.steps and is_outage:
+            self._note_outage(feed.steps[0], rejected.cause)
+        elif feed.steps:
+            self._note_failure(batch.current or feed.steps[0], rejected.cause)
+        else:
+            raise rejected.cause from None
 
     async def _record_conflicts(self, feed: PartitionFeed) -> None:
         """Store that the next event keeps losing, for `status` in any process. The event's commit clears that."""
@@ -293,7 +312,19 @@ class PartitionWorker:
         if self._progress is None or self._progress.stopped_at != losing:
             await self._commit(lambda _: replace(feed.progress_after(0), stopped_at=losing))
 
+    def _note_outage(self, step: Step, error: Exception) -> None:
+        step.error = error
+        waiting = Retriable(
+            f"the handler fails at {self._describe(step)}: {type(error).__name__}: {error}",
+            hint="check the services that the handler calls",
+        )
+        waiting.__cause__ = error
+        _, began_at, calls = self.outage or Outage(waiting, time.monotonic(), 0)
+        self.outage = Outage(waiting, began_at, calls + 1)
+        self._retry_at = time.monotonic() + _OUTAGE_BACKOFF_S.pause_after(calls + 1)
+
     def _note_failure(self, step: Step, error: Exception) -> None:
+        self.outage = None
         step.error = error
         step.failures += 1
         self._retry_at = time.monotonic() + _BACKOFF_S.pause_after(step.failures)
@@ -344,7 +375,7 @@ class PartitionWorker:
         self.offset = 0 if self._progress is None else self._progress.position.offset
 
     async def _drop_feed(self) -> None:
-        feed, self._feed = self._feed, None
+        feed, self._feed, self.outage = self._feed, None, None
         if feed is not None:
             await feed.aclose()
 

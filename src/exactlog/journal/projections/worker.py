@@ -16,6 +16,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from exactlog.client.groups import MemberSettings
+from exactlog.client.handler_errors import Reaction, WorkerKind, reaction_to
 from exactlog.client.ports import (
     LATEST,
     AuthenticationError,
@@ -43,7 +44,6 @@ from exactlog.journal.projections.partition_worker import PartitionWorker
 from exactlog.journal.projections.target import Target
 from exactlog.journal.projections.topic_target import TopicTarget
 from exactlog.sql.errors import ContentionError, LockTimeoutError
-from exactlog.sql.failures import is_outage
 
 _log = logging.getLogger(__name__)
 
@@ -120,12 +120,14 @@ class Worker:
 
     def delay_of(self, partition: int, *, has_lag: bool) -> str | None:
         """Describe the outage, the other transaction or the stall that delays a partition. Return None without one."""
-        if self._workers and TopicPartition(self._definition.topic, partition) not in self._workers:
+        worker = self._workers.get(TopicPartition(self._definition.topic, partition))
+        if self._workers and worker is None:
             return None
         if isinstance(self._error, ContentionError):
             return f"waiting for {self._error}" if has_lag else None
-        if self._error is not None:
-            reason = str(self._error).partition("\n")[0]  # the rest may quote a statement
+        outage = None if worker is None else worker.outage
+        if (error := self._error if outage is None else outage.error) is not None:
+            reason = str(error).partition("\n")[0]  # the rest may quote a statement
             return f"waiting for an outage to end: {reason}"
         if has_lag and (stalled_s := self.stall.stalled_s()):
             return f"the worker has committed nothing for {stalled_s:.0f} s; its log says where it waits"
@@ -173,15 +175,16 @@ class Worker:
                     failing_since = None
                     pauses_s = _BACKOFF_S.pauses()
                 failing_since = failing_since or time.monotonic()
-                is_overdue = time.monotonic() - failing_since >= self._parts.settings.no_progress_ms / 1000
+                is_outage = reaction_to(error, WorkerKind.PROJECTION) is Reaction.WAIT
                 is_misconfigured = isinstance(error, AuthenticationError) and not has_worked
-                if not is_outage(error) or is_misconfigured or (is_overdue and not self._is_followed):
+                if not is_outage or is_misconfigured or self._gives_up(failing_since):
                     raise
                 self._error = error
                 self._report_wait(f"and will try again: {error}")
                 await self._pause(next(pauses_s))
                 continue
-            self._end_wait()
+            self._error = None
+            self._check_outages()
             self._turns += 1
             # A run that does not follow still has work here, behind an open transaction.
             if self._is_followed and not any(worker.has_backlog for worker in self._workers.values()):
@@ -195,6 +198,21 @@ class Worker:
                 await asyncio.sleep(poll_s)
             poll_s = _POLL_S if is_busy else min(_POLL_S_MAX, poll_s * 1.5)
 
+    def _gives_up(self, failing_since: float) -> bool:
+        waited_s = time.monotonic() - failing_since
+        return not self._is_followed and waited_s >= self._parts.settings.no_progress_ms / 1000
+
+    def _check_outages(self) -> None:
+        """After a successful turn, report the longest wait of a partition, or else the end of all waits."""
+        outages = [worker.outage for worker in self._workers.values() if worker.outage is not None]
+        if not outages:
+            self._end_wait()
+            return
+        longest = min(outages, key=lambda each: each.began_at)
+        if self._gives_up(longest.began_at):
+            raise longest.error
+        self._report_wait(f"and will try again: {longest.error}")
+
     def _report_wait(self, explanation: str) -> None:
         """Record a failure, and warn once in each interval."""
         self.stall.note_report()
@@ -206,7 +224,6 @@ class Worker:
 
     def _end_wait(self) -> None:
         self._failing.set(0)
-        self._error = None
         if self._next_warning_at and time.monotonic() >= self._failed_at + _RECOVERY_S:
             self._next_warning_at = 0.0
             _log.info("projection %s no longer waits", self._definition.name)
