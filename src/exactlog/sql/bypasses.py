@@ -9,6 +9,7 @@ from typing import Final
 from sqlalchemy import Connection
 
 from exactlog.sql.guard import Guard
+from exactlog.sql.unsaved_changes import has_open_session
 
 OWN_OPTION: Final = "exactlog_database"
 """The execution option that marks exactlog's own connections. Its value is their `EngineDatabase`."""
@@ -21,7 +22,8 @@ _WRITES_ELSEWHERE: Final = (
     f"{_REMEDY}"
 )
 _READS_ELSEWHERE: Final = (
-    f"a handler reads through another connection of the engine, so it misses the earlier writes of its batch; {_REMEDY}"
+    "a handler reads through another connection of the engine, so each of its next calls commits alone, which is slow; "
+    f"to be fast again, {_REMEDY}, or use a second engine for tables that the handler never writes"
 )
 
 _lent: Final[ContextVar[Sequence[tuple[Connection, Guard]]]] = ContextVar("exactlog_lent_connection", default=())
@@ -48,3 +50,4 @@ def check_statement(connection: Connection, _cursor: object, statement: str, *_:
             raise RuntimeError(_WRITES_ELSEWHERE)
         if _READ.search(statement) and OWN_OPTION not in connection.get_execution_options():
             guard.warn_once(_READS_ELSEWHERE)
+            guard.outside_reads.note_read(has_open_session=has_open_session(lent))

@@ -40,6 +40,10 @@ class RejectedError(Exception):
         self.is_limit = is_limit
 
 
+class SharedCommitError(Exception):
+    """Calls that need their own commits have shared a transaction, so their batch is repeated. No input is at fault."""
+
+
 class ContentionError(Retriable):
     """A batch conflicted with another transaction. Nothing was committed, and the batch may be repeated."""
 

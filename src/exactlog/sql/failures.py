@@ -24,6 +24,7 @@ from exactlog.sql.errors import (
     LockTimeoutError,
     RejectedError,
     SerializationError,
+    SharedCommitError,
     StoreAccessError,
     StoreRejectedError,
 )
@@ -71,6 +72,8 @@ def blaming_handler(database: Database) -> Iterator[None]:
     """Raise `RejectedError` for an error of user code, unless an outage or a missing right has caused it."""
     try:
         yield
+    except SharedCommitError:
+        raise
     except Exception as error:
         check_not_interrupted(database, error)
         if exceeded_limit(database, error):

@@ -16,6 +16,7 @@ from typing import Final
 
 from exactlog.core.journal.errors import Retriable
 from exactlog.sql.errors import LockTimeoutError, SerializationError
+from exactlog.sql.outside_reads import OutsideReads
 from exactlog.sql.postgres_rules import CONFLICTS, FATAL_LIMITS, LOCK_NOT_AVAILABLE
 
 LOCK_WAIT_MS_MAX: Final = 5_000
@@ -44,6 +45,7 @@ class Guard:
         failure: why the transaction must be repeated, whatever the handler did about it.
         fatal_limit: the SQLSTATE of the time limit that has closed the connection, or an empty text. Every later error
             looks like an outage, but the same input would exceed the limit again.
+        outside_reads: the handlers' reads through other connections of the engine.
     """
 
     def __init__(self, label: str) -> None:
@@ -55,6 +57,7 @@ class Guard:
         self.has_ended = False
         self.failure: Retriable | None = None
         self.fatal_limit = ""
+        self.outside_reads = OutsideReads()
         self._label = label
         self._statement_began_at = inf
         self._owner = label

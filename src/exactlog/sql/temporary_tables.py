@@ -12,6 +12,7 @@ after the first and the last call of a batch. If the second check finds a table,
 from typing import Final
 
 from exactlog.sql.database import Database
+from exactlog.sql.errors import SharedCommitError
 
 _TABLES: Final = (
     "SELECT objid::regclass::text, has_table_privilege(objid, 'SELECT') FROM pg_depend "
@@ -19,10 +20,6 @@ _TABLES: Final = (
     "AND classid = 'pg_class'::regclass AND (SELECT relkind FROM pg_class WHERE oid = objid) = 'r'"
 )
 """Lists the session's tables through pg_depend, because no index of pg_class starts with the schema."""
-
-
-class SharedTableError(Exception):
-    """Calls have shared a temporary table that was noticed too late, so their batch must be repeated."""
 
 
 class TemporaryTables:
@@ -52,9 +49,9 @@ class TemporaryTables:
         return have_rows != self._at_start or None in have_rows.values()
 
     def end(self) -> None:
-        """Call this after the last call of a transaction. Raises `SharedTableError`."""
+        """Call this after the last call of a transaction. Raises `SharedCommitError`."""
         if self._has_skipped_check and self._check_session():
-            raise SharedTableError
+            raise SharedCommitError("a call has created a temporary table")
 
     def _check_session(self) -> bool:
         """Return whether the session has ever created a temporary table. SQLite has no `ON COMMIT`."""

@@ -54,6 +54,11 @@ def take_unsaved_changes(connection: object, guard: Guard) -> bool:
     return any(has_dropped or _has_pending_changes(session) for session, has_dropped in sessions.items())
 
 
+def has_open_session(connection: object) -> bool:
+    """Return whether the running call has a session on the connection that is in a transaction."""
+    return any(session.in_transaction() for session in [*_sessions.get(connection, ())])
+
+
 def _has_pending_changes(session: Session) -> bool:
     return bool(session.new or session.deleted or any(map(session.is_modified, session.dirty)))
 

@@ -26,7 +26,8 @@ from exactlog.eos.processing.records import Record, RecordList, headers_of, part
 class ListCaller(HandlerCaller):
     """Replaces `HandlerCaller` for `handle_batch=`.
 
-    `undo` removes the rows of a failed call, or raises an error.
+    `undo` removes the rows of a failed call, or raises an error. `is_stale` returns whether the last call was only
+    interrupted, so that the earlier ones commit first.
     """
 
     def __init__(
@@ -35,9 +36,11 @@ class ListCaller(HandlerCaller):
         wait: RunCoroutine,
         undo: Callable[[CallResults], None] = lambda _: None,
         needs_commit: Callable[[], bool] | None = None,
+        is_stale: Callable[[], bool] = lambda: False,
     ) -> None:
         super().__init__(job, wait, needs_commit)
         self._undo = undo
+        self._is_stale = is_stale
         # The handler gets a copy, because it may sort or clear its list.
         self._handler = lambda record, transaction: job.options.handle(list(records_of(record)), transaction)
 
@@ -72,7 +75,7 @@ class ListCaller(HandlerCaller):
                 total_bytes += call_bytes
             else:
                 outcome = CallResults(handled, error, len(members))
-                if is_outage(job.options, error):
+                if self._is_stale() or is_outage(job.options, error):
                     return outcome
                 if len(members) > 1:
                     self._undo(outcome)  # first, because it raises the database's own outage

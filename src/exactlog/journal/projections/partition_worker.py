@@ -41,6 +41,7 @@ from exactlog.journal.projections.target import Call, Claim, Target
 from exactlog.journal.scans.event_feed import Step
 from exactlog.sql.errors import ContentionError, LockTimeoutError, RejectedError, SerializationError
 from exactlog.sql.failures import REPEATS_MAX
+from exactlog.sql.outside_reads import StaleReadError
 
 _log = logging.getLogger(__name__)
 
@@ -64,12 +65,14 @@ class _Batch:
 
     Attributes:
         done: the number of steps whose handler has returned.
+        needs_commit: whether the last of them had to commit before the next call.
         current: the step whose handler is running or has raised.
         caller: the coroutine of the last async call, or else the id of the handler's thread.
     """
 
     def __init__(self, definition: Definition, feed: PartitionFeed, steps: Sequence[Step]) -> None:
         self.done = 0
+        self.needs_commit = False
         self.current: Step | None = None
         self.caller: object = None
         self._definition = definition
@@ -89,9 +92,14 @@ class _Batch:
             event = step.event
             self.current, self.caller = step, thread_id
             assert event is not None or step.error is None, "an unreadable event is never in a batch"
-            needs_commit = event is not None and call(forget if type(event.record.event) is Erased else handle, event)
+            try:
+                self.needs_commit = event is not None and call(
+                    forget if type(event.record.event) is Erased else handle, event
+                )
+            except StaleReadError:
+                break
             self.done += 1
-            if needs_commit or time.monotonic() > deadline:
+            if self.needs_commit or time.monotonic() > deadline:
                 break
         self.current = None
         return self._feed.progress_after(self.done)
@@ -242,7 +250,12 @@ class PartitionWorker:
         elif first is not None and (first.failures or self.outage) and time.monotonic() < self._retry_at:
             return False
         else:
-            await self._apply(feed)
+            # Calls that commit alone share a turn, because each turn makes requests to the broker.
+            deadline = time.monotonic() + _BATCH_S
+            while (
+                await self._apply(feed) and feed.steps and feed.steps[0].error is None and time.monotonic() < deadline
+            ):
+                pass
         return True
 
     async def _find_newer_classes(self, steps: Sequence[Step]) -> None:
@@ -258,7 +271,8 @@ class PartitionWorker:
                 step.error = DecodeError(f"another worker handles the class {step.skipped}, which this one lacks")
                 step.needs_newer_worker = True
 
-    async def _apply(self, feed: PartitionFeed) -> None:
+    async def _apply(self, feed: PartitionFeed) -> bool:
+        """Try one batch, and return whether it has committed early because a call needed that."""
         steps = feed.steps[: self._steps_max]
         # A step that has failed is retried alone, after the steps before it have been committed.
         suspect = next((index for index, step in enumerate(steps) if step.error is not None), len(steps))
@@ -283,8 +297,10 @@ class PartitionWorker:
             self._repeats = 0
             self._conflicts = Conflicts(self._definition.name)
             self._steps_max = min(_BATCH_STEPS_MAX, self._steps_max * 2)
+            return batch.needs_commit
         finally:
             self._batch = None
+        return False
 
     async def _note_rejection(self, feed: PartitionFeed, batch: _Batch, rejected: RejectedError) -> None:
         is_outage = reaction_to(rejected.cause, WorkerKind.PROJECTION, self._definition.wait_on) is Reaction.WAIT

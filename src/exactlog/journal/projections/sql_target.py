@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
 from hashlib import sha256
-from typing import TypeVar
+from typing import Final, TypeVar
 from uuid import uuid4
 
 from msgspec.structs import replace
@@ -34,16 +34,19 @@ from exactlog.journal.projections.target import Call, Handler, Reset, checked_he
 from exactlog.journal.scans.event_feed import SubscribedEvent
 from exactlog.journal.stores.errors import StoreAccessError
 from exactlog.sql.database import Database
-from exactlog.sql.errors import LockTimeoutError, SerializationError
+from exactlog.sql.errors import LockTimeoutError, SerializationError, SharedCommitError
 from exactlog.sql.failures import REPEATS_MAX, blaming_handler, check_in_transaction, translating_errors
 from exactlog.sql.isolation import in_original_scope
+from exactlog.sql.outside_reads import REPEAT_REASON, StaleReadError
 from exactlog.sql.position_schemas import PositionSchemas
 from exactlog.sql.state_table import MARKER_PREFIX, TABLE, StateTable
-from exactlog.sql.temporary_tables import SharedTableError, TemporaryTables
+from exactlog.sql.temporary_tables import TemporaryTables
 
 _log = logging.getLogger(__name__)
 
 Result = TypeVar("Result")
+
+_SAVEPOINT: Final = "SAVEPOINT exactlog_event"
 
 
 class SqlTarget:
@@ -145,9 +148,11 @@ class SqlTarget:
     ) -> str:
         """Commit as `Claim.commit` does if a partition's entry is the expected one, and return its new entry."""
         work = partial(self._commit, partition, expected, apply, set_aside)
-        with suppress(SharedTableError):  # the second attempt checks each call
-            return await self._attempt(work)
-        return await self._attempt(work)
+        while True:
+            try:
+                return await self._attempt(work)
+            except SharedCommitError as error:  # its cause is now known, so it does not recur
+                _log.info("projection %s repeats a batch, because %s", self._name, error)
 
     async def _run(self, work: Callable[[], Result]) -> Result:
         for _ in range(REPEATS_MAX):
@@ -263,6 +268,7 @@ class SqlTarget:
     def _start(self, header: Header) -> None:
         """Give the projection an empty view and no positions."""
         if self._reset is not None:
+            self._database.guard.outside_reads.begin()
             with self._database.lent() as connection, blaming_handler(self._database):
                 self._finish(self._reset(connection))
         with in_original_scope(self._database):
@@ -290,17 +296,44 @@ class SqlTarget:
         return entries[key]
 
     def _with_handlers(self, apply: Callable[[Call], Result]) -> Result:
-        with self._database.lent() as connection:
+        database, reads = self._database, self._database.guard.outside_reads
+        has_savepoint = False
+        with database.lent() as connection:
 
             def call(handler: Handler, event: SubscribedEvent) -> bool:
-                self._finish(handler(event, connection))
-                return self._tables.needs_commit()
+                nonlocal has_savepoint
+                is_alone = reads.needs_lone_commits
+                if reads.needs_savepoint:
+                    database.execute_all([f"RELEASE {_SAVEPOINT}", _SAVEPOINT] if has_savepoint else [_SAVEPOINT])
+                    has_savepoint = True
+                try:
+                    self._finish(handler(event, connection))
+                    reads.end_call()
+                except Exception as error:
+                    if not reads.is_call_stale:
+                        raise
+                    self._undo_stale_call(has_savepoint=has_savepoint)
+                    raise StaleReadError from error
+                return is_alone or reads.needs_lone_commits or self._tables.needs_commit()
 
+            reads.begin()
             self._tables.begin()
-            with blaming_handler(self._database):
+            with blaming_handler(database):
                 result = apply(call)
+            if has_savepoint:
+                database.execute(f"RELEASE {_SAVEPOINT}")
             self._tables.end()
             return result
+
+    def _undo_stale_call(self, *, has_savepoint: bool) -> None:
+        """Roll back to the call's savepoint. Raise `SharedCommitError` to roll back the whole transaction instead."""
+        self._database.take_lost_write(has_failed=True)
+        if not has_savepoint or self._database.is_in_statement():
+            raise SharedCommitError(REPEAT_REASON)
+        try:
+            self._database.execute(f"ROLLBACK TO {_SAVEPOINT}")
+        except Exception as error:  # the call has ended the transaction
+            raise SharedCommitError(REPEAT_REASON) from error
 
     def _finish(self, result: object) -> None:
         self._runner.finish(result)

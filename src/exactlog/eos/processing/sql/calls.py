@@ -10,7 +10,8 @@ has the rows and the output of exactly the records that `handle` returns. A fail
 3. If the commit itself fails on a deferred constraint, the batch is halved until one record remains.
 
 A batch handler has a savepoint for each list. After path 1, its halves continue in the same transaction. A call that
-leaves rows in a temporary table ends its transaction: see `sql.temporary_tables`.
+leaves rows in a temporary table, or reads through another connection, ends its transaction: see `sql.temporary_tables`
+and `sql.outside_reads`.
 
 Once its rows have committed, a record can no longer become a dead letter, because a redrive would write them again. So
 its output is checked against the topic's limits while its savepoint can still be rolled back.
@@ -21,11 +22,12 @@ import logging
 from collections.abc import Callable, Sequence
 from functools import partial
 from operator import call
+from time import monotonic
 from typing import Any, Final, cast
 
 from exactlog.concurrency.held_tasks import start_task
 from exactlog.eos.processing.admin import TopicAdmin
-from exactlog.eos.processing.batch import Output
+from exactlog.eos.processing.batch import BATCH_BYTES_MAX, Handled, Output, output_bytes
 from exactlog.eos.processing.calls import CallResults, HandlerCaller
 from exactlog.eos.processing.event_loops import RunCoroutine
 from exactlog.eos.processing.failures import LETTER_HINT, is_outage, record_failed
@@ -35,12 +37,13 @@ from exactlog.eos.processing.list_calls import ListCaller
 from exactlog.eos.processing.records import Record, partition_of
 from exactlog.eos.processing.sql.output_checks import OutputValidator
 from exactlog.eos.processing.sql.progress import SqlProgress
-from exactlog.sql.errors import RejectedError, SerializationError
+from exactlog.sql.errors import RejectedError, SerializationError, SharedCommitError
 from exactlog.sql.failures import REPEATS_MAX, check_not_interrupted, exceeded_limit
 from exactlog.sql.guard import UNFINISHED
 from exactlog.sql.locations import database_at, is_async_engine
+from exactlog.sql.outside_reads import REPEAT_REASON
 from exactlog.sql.postgres_rules import IDLE_MS_MAX, IDLE_TIMEOUT
-from exactlog.sql.temporary_tables import SharedTableError, TemporaryTables
+from exactlog.sql.temporary_tables import TemporaryTables
 
 _logger = logging.getLogger("exactlog.eos")
 
@@ -69,10 +72,11 @@ class SqlHandlerCaller:
             finish = lambda work: await_only(start_task(work))  # noqa: E731  each call gets its own context
         self.progress = SqlProgress(self._database, job, enter)
         self._tables = TemporaryTables(self._database, checks_each_call=job.options.takes_lists)
+        self._reads = self._database.guard.outside_reads
         self._calls = (
-            ListCaller(job, finish, self._undo_list, self._tables.needs_commit)
+            ListCaller(job, finish, self._undo_list, self._needs_commit, lambda: self._reads.is_call_stale)
             if job.options.takes_lists
-            else HandlerCaller(job, finish, self._tables.needs_commit)
+            else HandlerCaller(job, finish, self._needs_commit)
         )
         self.late_sends = self._calls.late_sends
         self._checks = OutputValidator(
@@ -84,6 +88,27 @@ class SqlHandlerCaller:
     def handle(self, records: Sequence[Record], seconds: float) -> CallResults:
         """Handle records as `HandlerCaller.handle` does, and commit their rows. Raises `DatabaseOutageError`."""
         self._checks.forget_old_rules()
+        deadline = monotonic() + seconds
+        handled: list[Handled] = []
+        start = size_bytes = 0
+        while True:  # calls that commit their rows alone still share a transaction of the log
+            is_alone = self._reads.needs_lone_commits and not self._options.takes_lists
+            try:
+                outcome = self._handle_once(records[start : start + 1 if is_alone else None], deadline - monotonic())
+            except DatabaseOutageError:
+                if not handled:
+                    raise
+                return CallResults(handled)  # their rows are committed, and the next call meets the outage again
+            handled += outcome.handled
+            start += outcome.record_count
+            if outcome.error is not None or start == len(records) or not self._reads.needs_lone_commits:
+                return outcome._replace(handled=handled)
+            size_bytes += sum(output_bytes(output) for _, outputs in outcome.handled for output in outputs)
+            if size_bytes >= BATCH_BYTES_MAX or self._job.is_stopping or monotonic() >= deadline:
+                return CallResults(handled)
+
+    def _handle_once(self, records: Sequence[Record], seconds: float) -> CallResults:
+        """Commit the first records in one transaction."""
         try:
             return self._outlast_conflicts(records, seconds)
         except RejectedError as rejected:
@@ -92,8 +117,8 @@ class SqlHandlerCaller:
         _, error, failed_count = self._attempted
         count = self._attempted.record_count
         if error is None:  # the commit failed on a deferred constraint, and halving finds the record
-            return self.handle(records[: count // 2], seconds) if count > 1 else CallResults([], cause)
-        again = self.handle(records[:count], seconds) if count else CallResults([])
+            return self._handle_once(records[: count // 2], seconds) if count > 1 else CallResults([], cause)
+        again = self._handle_once(records[:count], seconds) if count else CallResults([])
         if again.record_count < count:
             return again
         if self._options.takes_lists and not is_outage(self._options, cause):
@@ -118,10 +143,8 @@ class SqlHandlerCaller:
             self._attempted = CallResults([])
             try:
                 outcome = self.progress.run(partial(self._commit, records[: self._records_max], seconds))
-            except SharedTableError:
-                _logger.info(
-                    "Group %s repeats a batch, because a call has created a temporary table.", self._options.group
-                )
+            except SharedCommitError as error:
+                _logger.info("Group %s repeats a batch, because %s.", self._options.group, error)
             except DatabaseOutageError as outage:
                 if not isinstance(outage.__cause__, SerializationError):
                     raise
@@ -145,9 +168,12 @@ class SqlHandlerCaller:
             with self._database.lent() as connection:
                 self._database.execute(_SAVEPOINT)
                 self._released = None
+                self._reads.begin()
                 self._tables.begin()
                 outcome = self._attempted = self._calls.handle(records, seconds, connection, self._keep)
-                if outcome.error is not None:
+                if self._reads.is_call_stale:
+                    outcome = self._attempted = self._undo_stale_call(outcome)
+                elif outcome.error is not None:
                     self._roll_back(outcome)
                 else:
                     self._database.execute(f"RELEASE {_SAVEPOINT}")
@@ -157,9 +183,13 @@ class SqlHandlerCaller:
             changes.update(self.progress.after(outcome.handled))
         return outcome
 
+    def _needs_commit(self) -> bool:
+        return self._reads.needs_lone_commits or self._tables.needs_commit()
+
     def _keep(self, outputs: list[Output]) -> None:
         """Complete a record. This fails if the handler has ended the transaction, or left it aborted."""
         self._database.guard.check()
+        self._reads.end_call()
         if self._database.is_in_statement():
             raise RuntimeError(UNFINISHED)
         if lost := self._database.take_lost_write(has_failed=False):
@@ -167,6 +197,13 @@ class SqlHandlerCaller:
         self._checks.check(outputs)
         self._released = outputs
         self._database.execute_all(_NEXT_SAVEPOINT)
+
+    def _undo_stale_call(self, outcome: CallResults) -> CallResults:
+        try:
+            self._roll_back(outcome)
+        except RejectedError as error:
+            raise SharedCommitError(REPEAT_REASON) from error
+        return CallResults(outcome.handled)
 
     def _undo_list(self, outcome: CallResults) -> None:
         self._attempted = outcome

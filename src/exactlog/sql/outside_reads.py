@@ -1,0 +1,70 @@
+"""Lets a handler that reads through another connection of its engine see the rows of all earlier calls.
+
+The calls of a batch share a transaction, whose rows no other connection sees. Ten orders would each read a stock of
+three, and all be sold. The invariant is that a call's writes commit only if no earlier call was uncommitted during
+such a read.
+
+So after a read, each call commits alone, until `LONE_CALLS` calls in a row have made none. A read that follows
+uncommitted calls makes its own call *stale*. The worker undoes that call, commits the earlier ones, and repeats it.
+
+The stale read raises an error instead of running, because the handler might keep its result in a cache. But an error
+that leaves an open `Session` rolls back the whole transaction, so that the batch is repeated. A run risks that only
+once. Later, such a read runs, and its call is undone when it has returned.
+"""
+
+from typing import Final
+
+LONE_CALLS: Final = 1_000
+REPEAT_REASON: Final = "a call has read through another connection"
+
+
+class StaleReadError(Exception):
+    """Interrupts a stale call. It is not a failure of the call's input."""
+
+    def __init__(self) -> None:
+        super().__init__("this read would miss uncommitted rows, so the handler is called again after their commit")
+
+
+class OutsideReads:
+    """The reads of one run.
+
+    Attributes:
+        is_call_stale: whether the last call must be undone, whatever it has raised or returned.
+    """
+
+    def __init__(self) -> None:
+        self.is_call_stale = False
+        self._has_uncommitted_calls = False
+        self._has_read = False
+        self._has_raised = False
+        self._lone_calls = 0
+
+    @property
+    def needs_lone_commits(self) -> bool:
+        return self._lone_calls > 0
+
+    @property
+    def needs_savepoint(self) -> bool:
+        """Whether the next call may become stale, in a run that has already had its one repeated batch."""
+        return self._has_read and self._has_uncommitted_calls
+
+    def begin(self) -> None:
+        """Call this before the first call of a transaction."""
+        self.is_call_stale = self._has_uncommitted_calls = False
+
+    def note_read(self, *, has_open_session: bool) -> None:
+        """Raise `StaleReadError` at most once in a call, so that a handler's own loop of retries ends."""
+        self._has_read = True
+        self._lone_calls = LONE_CALLS + 1  # with the running one
+        if self._has_uncommitted_calls and not self.is_call_stale:
+            self.is_call_stale = True
+            if not (has_open_session and self._has_raised):
+                self._has_raised = True
+                raise StaleReadError
+
+    def end_call(self) -> None:
+        """Call this when a handler has returned. Raises `StaleReadError`."""
+        if self.is_call_stale:
+            raise StaleReadError
+        self._has_uncommitted_calls = True
+        self._lone_calls -= 1
