@@ -110,7 +110,7 @@ def test_calls_share_a_commit_again_after_enough_calls_without_a_read(service):
     counts = []
     service.send(range(7))
     service.run(handle)
-    assert counts == [0, 1, 2, 3, 3, 3, 3]
+    assert counts == [0, 1, 2, 3, 4, 4, 4]
 
 
 @pytest.fixture

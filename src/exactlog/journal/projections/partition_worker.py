@@ -252,10 +252,9 @@ class PartitionWorker:
         else:
             # Calls that commit alone share a turn, because each turn makes requests to the broker.
             deadline = time.monotonic() + _BATCH_S
-            while (
-                await self._apply(feed) and feed.steps and feed.steps[0].error is None and time.monotonic() < deadline
-            ):
-                pass
+            while await self._apply(feed):
+                if not feed.steps or feed.steps[0].error is not None or time.monotonic() > deadline:
+                    break
         return True
 
     async def _find_newer_classes(self, steps: Sequence[Step]) -> None:
