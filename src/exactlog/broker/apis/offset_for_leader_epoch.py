@@ -134,4 +134,6 @@ def _find_end(
         removed_tombstones_end=table.removed_tombstones_end,
         compacted_end=compacted_end(table),
         restored_epoch=context.broker.restored_epoch,
+        trimmed_timestamp=table.trimmed_timestamp,
+        expired_timestamp=table.expired_timestamp,
     )

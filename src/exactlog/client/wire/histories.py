@@ -130,6 +130,8 @@ class WireHistories:
                 removed_tombstones_end=extra.removed_tombstones_end,
                 compacted_end=extra.compacted_end,
                 restored_epoch=extra.restored_epoch,
+                trimmed_timestamp=extra.trimmed_timestamp,
+                expired_timestamp=extra.expired_timestamp,
             )
         return histories
 

@@ -26,6 +26,8 @@ def find_table_difference(stored: TableSnapshot, replayed: TableSnapshot) -> str
         stored_value, replayed_value = getattr(stored, name), getattr(replayed, name)
         if name == "deleted_records_epoch" and 0 in {stored_value, replayed_value}:
             continue  # The checkpoints of older releases lack it.
+        if name in {"trimmed_timestamp", "expired_timestamp"} and stored_value < replayed_value:
+            continue  # An older release has dropped it from a checkpoint, after a rollback or during an upgrade.
         if stored_value != replayed_value:
             return f"its {name} differs from the replay: {_shorten(stored_value)}, not {_shorten(replayed_value)}"
     return None

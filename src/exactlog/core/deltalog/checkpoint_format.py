@@ -169,6 +169,8 @@ class Checkpoint(JsonObject, frozen=True, kw_only=True, gc=False):
         deleted_records_end: see `TableState`. Absent if it equals `log_start_offset`.
         deleted_records_epoch: see `TableState`. Absent if it is 0.
         removed_tombstones_end: see `TableState`. Absent if it is 0.
+        trimmed_timestamp: see `TableState`. Absent if it is 0.
+        expired_timestamp: see `TableState`. Absent if it is 0.
     """
 
     nested: ClassVar[Mapping[str, type[JsonObject]]] = {
@@ -199,6 +201,8 @@ class Checkpoint(JsonObject, frozen=True, kw_only=True, gc=False):
     deleted_records_end: OffsetField | UnsetType = UNSET
     deleted_records_epoch: LeaderEpochField | UnsetType = UNSET
     removed_tombstones_end: OffsetField | UnsetType = UNSET
+    trimmed_timestamp: Count | UnsetType = UNSET
+    expired_timestamp: Count | UnsetType = UNSET
 
 
 def encode_checkpoint(checkpoint: Checkpoint) -> bytes:

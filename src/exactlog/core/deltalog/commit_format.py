@@ -122,6 +122,8 @@ class DeltaCommit(JsonObject, frozen=True, kw_only=True, gc=False):
         removed_tombstones_end: the offset after the last tombstone that this version's compaction removes, if any.
         publication: written only by release 0.2.0. It is kept because the checksums cover it.
         times: when the added records were committed. See `timed_ranges`. Releases up to 0.2.0 did not store it.
+        trimmed_timestamp: the greatest timestamp that this version deletes by a trim or by `retention.bytes`.
+        expired_timestamp: the same for `retention.ms`. Neither is later than the commit time.
     """
 
     nested: ClassVar[Mapping[str, type[JsonObject]]] = {"operations": Operation, "metadata": TableMetadata}
@@ -143,6 +145,8 @@ class DeltaCommit(JsonObject, frozen=True, kw_only=True, gc=False):
     removed_tombstones_end: OffsetField | UnsetType = UNSET
     publication: str | UnsetType = UNSET
     times: tuple[Count, ...] | UnsetType = UNSET
+    trimmed_timestamp: Count | UnsetType = UNSET
+    expired_timestamp: Count | UnsetType = UNSET
 
     @property
     def is_rewriting(self) -> bool:
@@ -247,6 +251,8 @@ def compute_chain_crc(commit: DeltaCommit) -> str:
         commit.removed_tombstones_end,
         commit.publication,
         commit.times,
+        commit.trimmed_timestamp,
+        commit.expired_timestamp,
         unknown=commit.unknown,
     )
     return print_crc(compute_crc(logical))
@@ -305,6 +311,8 @@ class _LogicalCommit(JsonObject, frozen=True, gc=False):
     removed_tombstones_end: int | UnsetType
     publication: str | UnsetType
     times: tuple[int, ...] | UnsetType
+    trimmed_timestamp: int | UnsetType
+    expired_timestamp: int | UnsetType
 
 
 _decoder: Final = msgspec.json.Decoder(prepared(DeltaCommit))

@@ -41,4 +41,6 @@ def _history(
         deleted_records_epoch=table.deleted_records_epoch,
         removed_tombstones_end=table.removed_tombstones_end,
         compacted_end=compacted_end(table),
+        trimmed_timestamp=table.trimmed_timestamp,
+        expired_timestamp=table.expired_timestamp,
     )

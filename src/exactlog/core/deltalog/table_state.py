@@ -66,6 +66,8 @@ class TableSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     deleted_records_end: Offset = Offset(0)
     deleted_records_epoch: LeaderEpoch = LeaderEpoch(0)
     removed_tombstones_end: Offset = Offset(0)
+    trimmed_timestamp: int = 0
+    expired_timestamp: int = 0
 
     @property
     def last_offset(self) -> Offset:
@@ -105,6 +107,8 @@ class TableSnapshot(msgspec.Struct, frozen=True, kw_only=True):
             deleted_records_end=self.deleted_records_end if self.deleted_records_end < self.log_start_offset else UNSET,
             deleted_records_epoch=self.deleted_records_epoch or UNSET,
             removed_tombstones_end=self.removed_tombstones_end or UNSET,
+            trimmed_timestamp=self.trimmed_timestamp or UNSET,
+            expired_timestamp=self.expired_timestamp or UNSET,
         )
 
 
@@ -128,12 +132,15 @@ class TableState:
         deleted_records_end: the deleted offsets from here to the log start held only markers and aborted records.
         deleted_records_epoch: the leader epoch of the offset before `deleted_records_end`, or 0 if it is unknown.
         removed_tombstones_end: the offset after the last tombstone that compaction has removed, or 0.
+        trimmed_timestamp: the greatest timestamp that a trim or `retention.bytes` has deleted, or 0.
+        expired_timestamp: the greatest timestamp that `retention.ms` has deleted, or 0.
     """
 
     __slots__ = (
         "chain_crc",
         "deleted_records_end",
         "deleted_records_epoch",
+        "expired_timestamp",
         "last_stable_offset",
         "leader_epoch",
         "leader_epochs",
@@ -145,6 +152,7 @@ class TableState:
         "segments",
         "table",
         "timestamp",
+        "trimmed_timestamp",
         "txn_ids",
         "version",
     )
@@ -165,6 +173,7 @@ class TableState:
         self.chain_crc = NO_CRC
         self.deleted_records_end = self.removed_tombstones_end = Offset(0)
         self.deleted_records_epoch = LeaderEpoch(0)
+        self.trimmed_timestamp = self.expired_timestamp = 0
 
     @classmethod
     def from_checkpoint(cls, checkpoint: Checkpoint, *, table: str) -> "TableState":
@@ -189,6 +198,8 @@ class TableState:
         state.deleted_records_end = checkpoint.log_start_offset if records_end is UNSET else records_end
         state.deleted_records_epoch = checkpoint.deleted_records_epoch or LeaderEpoch(0)
         state.removed_tombstones_end = checkpoint.removed_tombstones_end or Offset(0)
+        state.trimmed_timestamp = checkpoint.trimmed_timestamp or 0
+        state.expired_timestamp = checkpoint.expired_timestamp or 0
         return state
 
     def freeze(self) -> TableSnapshot:
@@ -215,6 +226,8 @@ class TableState:
             deleted_records_end=self.deleted_records_end,
             deleted_records_epoch=self.deleted_records_epoch,
             removed_tombstones_end=self.removed_tombstones_end,
+            trimmed_timestamp=self.trimmed_timestamp,
+            expired_timestamp=self.expired_timestamp,
         )
 
     def replay(self, decoded: DecodedCommit) -> None:
@@ -241,6 +254,8 @@ class TableState:
                 self.deleted_records_epoch = epoch_at(self.leader_epochs, records_end - 1)
             trim_epochs(self.leader_epochs, log_start_offset=commit.log_start_offset)
             self.log_start_offset = commit.log_start_offset
+            self.trimmed_timestamp = max(self.trimmed_timestamp, commit.trimmed_timestamp or 0)
+            self.expired_timestamp = max(self.expired_timestamp, commit.expired_timestamp or 0)
         if commit.removed_tombstones_end is not UNSET:
             self.removed_tombstones_end = max(self.removed_tombstones_end, commit.removed_tombstones_end)
         if commit.metadata is not UNSET:

@@ -74,6 +74,8 @@ class PartitionHistory(Struct, frozen=True, kw_only=True):
         compacted_end: the offset up to which the partition has been compacted, or 0.
         restored_epoch: the first leader epoch after the broker's last restore from a backup or from a cluster member
             that may have lacked records. It is 0 if there was none, or if the broker does not report it.
+        trimmed_timestamp: the greatest timestamp that a trim or `retention.bytes` is known to have deleted, or 0.
+        expired_timestamp: the same for `retention.ms`. `deleted_times` explains both.
     """
 
     topic_id: str | None
@@ -85,6 +87,8 @@ class PartitionHistory(Struct, frozen=True, kw_only=True):
     removed_tombstones_end: int = 0
     compacted_end: int = 0
     restored_epoch: int = 0
+    trimmed_timestamp: int = 0
+    expired_timestamp: int = 0
 
     @property
     def complete_from(self) -> int:

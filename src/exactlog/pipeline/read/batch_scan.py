@@ -29,7 +29,7 @@ from exactlog.pipeline.read.read_options import ReadOptions, absolute_path
 from exactlog.pipeline.read.row_layout import RowLayout
 from exactlog.pipeline.read.source import Extent, Slice, Source, name_partition
 from exactlog.pipeline.read.source_factory import open_source
-from exactlog.pipeline.read.time_range import extents_since, rows_in_range
+from exactlog.pipeline.read.time_range import check_deleted_times, extents_since, rows_in_range
 from exactlog.pipeline.worker_warnings import warn_from_worker
 from exactlog.type_preparation import prepared
 
@@ -74,7 +74,7 @@ class BatchScan:
     def plan(self) -> list[tuple[Slice, ...]]:
         """Return the slices of one or more tasks for each partition that has rows."""
         with closing(open_source(self.options, self._columns)) as source:
-            load = partial(self._extents, source, self.options)
+            load = partial(self._checked_extents, source)
             extents = load() if self._frame_id is None else pinned_extents(self._frame_id, load)
             pieces = list(self._pieces(source, extents))
             if self._counts_rows and self.options.has_time_range:  # Only the records show how many rows match.
@@ -143,6 +143,11 @@ class BatchScan:
 
     def _guarded(self, source: BrokerSource | PathSource) -> GuardedSource:
         return GuardedSource(source, fail_on_data_loss=self.options.fail_on_data_loss)
+
+    def _checked_extents(self, source: BrokerSource | PathSource) -> Mapping[TopicPartition, Extent]:
+        extents = self._extents(source, self.options)
+        check_deleted_times(source, extents, self.options, self._warn)
+        return extents
 
     def _extents(self, source: BrokerSource | PathSource, options: ReadOptions) -> Mapping[TopicPartition, Extent]:
         view = options.view_extents

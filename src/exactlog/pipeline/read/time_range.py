@@ -5,16 +5,20 @@ where the last one is, because producers choose the timestamps and an old one ca
 starts at the first match, and filters all rows from there.
 """
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Protocol
 
 import pyarrow as pa
 import pyarrow.compute as pc
 from msgspec.structs import replace
 
+from exactlog.core.log.deleted_times import describe_expired, describe_trimmed
+from exactlog.core.model.errors import DataLossError
 from exactlog.core.model.ids import TopicPartition
+from exactlog.pipeline.read.kafka_options import EARLIEST, Offsets, Times
+from exactlog.pipeline.read.lost_records import ACCEPT_LOSS
 from exactlog.pipeline.read.read_options import ReadOptions
-from exactlog.pipeline.read.source import Extent
+from exactlog.pipeline.read.source import Extent, Source
 
 
 class TimeIndexed(Protocol):
@@ -37,6 +41,37 @@ def extents_since(
         size = extent.size_bytes * (extent.end_offset - start) // max(1, extent.end_offset - extent.start_offset)
         narrowed[name] = replace(extent, start_offset=start, size_bytes=size)
     return narrowed
+
+
+def check_deleted_times(
+    source: Source, partitions: Iterable[TopicPartition], options: ReadOptions, warn: Callable[[str], None]
+) -> None:
+    """Apply `failOnDataLoss` to trimmed records in the range, and say where the data begins if older ones expired.
+
+    Call it after `extents_since`, whose lookup skips the records of a concurrent trim too.
+    """
+    if not options.since_ms or options.since_ms == options.until_ms:
+        return
+    starts_ms = {name: max(options.since_ms, ms) for name in partitions if (ms := _other_start_ms(options, name)) is not None}
+    histories = source.histories(starts_ms)
+    if trimmed := describe_trimmed(histories, starts_ms):
+        if options.fail_on_data_loss:
+            hint = f"Start the range after that time, or at 0 to read all remaining records. {ACCEPT_LOSS}"
+            raise DataLossError(trimmed, hint=hint)
+        warn(f"data loss: {trimmed}")
+    if expired := describe_expired(histories, starts_ms):
+        warn(expired)
+
+
+def _other_start_ms(options: ReadOptions, name: TopicPartition) -> int | None:
+    """Return the time from which the starting options read, or None for an offset or a version, which has its own check."""
+    match options.starting_offsets:
+        case Times(ms=ms):
+            return ms if isinstance(ms, int) else ms[name]
+        case Offsets(by_partition=offsets) if offsets[name] != EARLIEST:
+            return None
+        case _:
+            return None if options.starting_version else 0
 
 
 def rows_in_range(batches: Iterable[pa.RecordBatch], options: ReadOptions) -> Iterator[pa.RecordBatch]:

@@ -20,6 +20,7 @@ All methods run on the event loop. Only the values that the `take_*` methods ret
 import logging
 from asyncio.tasks import sleep
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Final
 
 from msgspec.structs import replace
@@ -68,6 +69,7 @@ from exactlog.storage.partition.retention import Retention, find_retained_start
 from exactlog.storage.partition.waiters import WaitCallback, WaiterQueue
 from exactlog.storage.rate_limited_log import RateLimitedLog
 from exactlog.storage.segments.aborted_transactions import end_of_records
+from exactlog.storage.segments.deleted_times import greatest_timestamp
 from exactlog.storage.segments.segment import Segment, SegmentFiles
 from exactlog.storage.settings import FlushMode, LogSettings
 
@@ -370,11 +372,11 @@ class PartitionLog:
 
     # --- removing -----------------------------------------------------------------------------------------------
 
-    def move_log_start(self, offset: int) -> ErrorCode:
+    def move_log_start(self, offset: int, *, expired_end: int = 0) -> ErrorCode:
         """Permanently remove the records below an offset (DeleteRecords, KIP-107). -1 means the high watermark.
 
         Do nothing if they are already removed, and return OFFSET_OUT_OF_RANGE for an offset above the high watermark.
-        Use `when_published` to wait for the removal.
+        Use `when_published` to wait for the removal. `retention.ms` has expired the segments below `expired_end`.
         """
         if self.failure is not None or self._publication.unpublished_reason is not None:
             return ErrorCode.KAFKA_STORAGE_ERROR
@@ -385,11 +387,15 @@ class PartitionLog:
         if offset > self._changes.log_start_offset:
             leaving = self._segments_below(offset)
             records_end = end_of_records(self.segments, offset, start_offset=self._changes.log_start_offset)
+            affected = self._changes.segments_after(self.segments) if records_end > self._changes.log_start_offset else ()
+            unexpired = (segment for segment in affected if segment.base_offset >= expired_end)
             self.change(
                 TableChange(
                     log_start_offset=offset,
                     removed=[segment.in_table() for segment in leaving],
                     deleted_records_end=records_end if records_end < offset else None,
+                    trimmed_timestamp=greatest_timestamp(unexpired, records_end),
+                    expired_timestamp=greatest_timestamp(affected, min(expired_end, records_end)),
                 )
             )
         return NO_ERROR
@@ -401,8 +407,10 @@ class PartitionLog:
         segments = self._changes.segments_after(self.segments)
         metadata = self._changes.metadata
         holds = () if metadata is None else metadata.retention_holds or ()
-        start = find_retained_start(segments, retention, now_ms=now_ms, written_ms=written_ms, holds=holds)
-        return start is not None and self.move_log_start(start) is NO_ERROR
+        find_start = partial(find_retained_start, segments, now_ms=now_ms, written_ms=written_ms, holds=holds)
+        if (start := find_start(retention)) is None:
+            return False
+        return self.move_log_start(start, expired_end=find_start(Retention(ms=retention.ms)) or 0) is NO_ERROR
 
     def sweep_removed(self, *, now_ms: int, is_urgent: bool = False) -> bool:
         """Delete the files of removed segments once that is safe. Return whether that creates a version.

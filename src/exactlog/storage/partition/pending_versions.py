@@ -31,7 +31,7 @@ class TableChange(Struct, frozen=True, kw_only=True):
     """The effect of a version other than appending data.
 
     It can move the log start, remove the oldest segments, replace the metadata, or swap in compacted segments.
-    `data_crc` is the CRC-32C of the compacted segments' bytes, in order. `DeltaCommit` describes the last two fields.
+    `data_crc` is the CRC-32C of the compacted segments' bytes, in order. `DeltaCommit` describes the last four fields.
     """
 
     log_start_offset: int | None = None
@@ -41,6 +41,8 @@ class TableChange(Struct, frozen=True, kw_only=True):
     data_crc: int = 0
     deleted_records_end: int | None = None
     removed_tombstones_end: int | None = None
+    trimmed_timestamp: int = 0
+    expired_timestamp: int = 0
 
     def applied_to(self, segments: Sequence[Segment]) -> list[Segment]:
         """Return the segments after this change, as a new list, because a reader may be using the old one."""

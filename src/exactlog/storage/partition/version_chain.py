@@ -91,6 +91,8 @@ class VersionChain:
             deleted_records_end=UNSET if change.deleted_records_end is None else Offset(change.deleted_records_end),
             removed_tombstones_end=Offset(change.removed_tombstones_end or 0) or UNSET,
             times=pack_times(times) or UNSET,
+            trimmed_timestamp=min(change.trimmed_timestamp, now_ms) or UNSET,
+            expired_timestamp=min(change.expired_timestamp, now_ms) or UNSET,
         )
         encoded = encode_commit(commit)
         self._version = version

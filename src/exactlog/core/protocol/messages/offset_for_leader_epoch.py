@@ -58,6 +58,8 @@ class EpochEndOffset(Structure):
     deleted_records_epoch: Annotated[Int32, Field("4+", tag=FIRST_TAG_OF_OUR_OWN + 3, ignorable=True)] = 0
     restored_epoch: Annotated[Int32, Field("4+", tag=FIRST_TAG_OF_OUR_OWN + 4, ignorable=True)] = 0
     spans: Annotated[tuple[OffsetSpan, ...], Field("4+", tag=FIRST_TAG_OF_OUR_OWN + 5, ignorable=True)] = ()
+    trimmed_timestamp: Annotated[Int64, Field("4+", tag=FIRST_TAG_OF_OUR_OWN + 6, ignorable=True)] = 0
+    expired_timestamp: Annotated[Int64, Field("4+", tag=FIRST_TAG_OF_OUR_OWN + 7, ignorable=True)] = 0
 
 
 class OffsetForLeaderTopicResult(Structure):
