@@ -1,6 +1,6 @@
 """Resets the committed offsets of a consumer group, for the command line and for HTTP."""
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Final
 
 from msgspec import Struct
@@ -8,8 +8,9 @@ from msgspec import Struct
 from exactlog.client.groups import EMPTY, CommittedOffset, GroupDescription
 from exactlog.client.ports import EARLIEST, LATEST, Client
 from exactlog.core.group.limits import PROCESSOR_MARK, is_processor_group
+from exactlog.core.log.deleted_times import describe_expired, describe_trimmed
 from exactlog.core.model.error_code import ErrorCode
-from exactlog.core.model.errors import KafkaError, NotFoundError
+from exactlog.core.model.errors import DataLossError, KafkaError, NotFoundError
 from exactlog.core.model.ids import Offset, TimestampMs, TopicPartition
 
 
@@ -46,12 +47,19 @@ class OffsetReset(Struct, frozen=True):
 
 
 async def reset_offsets(
-    client: Client, group_id: str, targets: Mapping[TopicPartition, ResetTarget], *, is_applied: bool
+    client: Client,
+    group_id: str,
+    targets: Mapping[TopicPartition, ResetTarget],
+    *,
+    is_applied: bool,
+    accepts_loss: bool = False,
+    say: Callable[[str], None] = lambda _: None,
 ) -> list[OffsetReset]:
     """Compute a group's new offsets, each clamped to its partition's range, and commit them if `is_applied`.
 
     Raises:
         KafkaError: NON_EMPTY_GROUP, if the group has members.
+        DataLossError: a trim or `retention.bytes` has deleted records after a target's time, unless `accepts_loss`.
     """
     group = await _find_empty_group(client, group_id)
     committed = {} if group is None else await offsets_of(client, group)
@@ -59,6 +67,7 @@ async def reset_offsets(
     ends = await client.list_offsets(dict.fromkeys(targets, LATEST))
     times = {key: TimestampMs(each.timestamp_ms) for key, each in targets.items() if each.timestamp_ms is not None}
     by_time = await client.list_offsets(times) if times else {}
+    await _check_deleted_times(client, times, accepts_loss=accepts_loss, say=say)
     resets = []
     for key in sorted(targets):
         start, end = starts[key].offset or 0, ends[key].offset or 0
@@ -70,6 +79,20 @@ async def reset_offsets(
         metadata = kept_metadata(each.metadata for each in committed.values())
         await client.commit_offsets(group_id, offsets, detect_type=group is None, metadata=metadata)
     return resets
+
+
+async def _check_deleted_times(
+    client: Client, times: Mapping[TopicPartition, int], *, accepts_loss: bool, say: Callable[[str], None]
+) -> None:
+    """Check the times after their lookup, which skips the records of a concurrent trim too."""
+    histories = await client.describe_histories(times.keys())
+    if trimmed := describe_trimmed(histories, times):
+        if not accepts_loss:
+            hint = "Choose a later time. To continue without the deleted records, pass --accept-loss."
+            raise DataLossError(f"cannot reset the offsets: {trimmed}", hint=hint)
+        say(f"data loss: {trimmed}")
+    if expired := describe_expired(histories, times):
+        say(expired)
 
 
 async def _find_empty_group(client: Client, group_id: str) -> GroupDescription | None:

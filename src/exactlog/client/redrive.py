@@ -191,7 +191,8 @@ class Redrive:
                 f"the start {start.offset} is beyond the end of {self._plan.topic}, which is {max(ends.values())}",
                 hint="Pass the offset of a dead letter, not that of the failed record.",
             )
-        for each in await reset_offsets(self._client, self._progress_id, dict.fromkeys(ends, start), is_applied=False):
+        starts = dict.fromkeys(ends, start)
+        for each in await reset_offsets(self._client, self._progress_id, starts, is_applied=False, accepts_loss=True):
             partition = TopicPartition(each.topic, each.partition)
             end = min(each.new_offset, ends[partition])
             self._give_up(partition, end, "are before the start, so later redrives leave them out too")

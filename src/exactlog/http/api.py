@@ -384,7 +384,9 @@ async def list_groups(exchange: Exchange, *, query: models.ListQuery) -> models.
 @_endpoint("PUT", "/groups/{group:path}/offsets", models.ResetResult, body=models.OffsetsInput)
 async def reset_offsets(exchange: Exchange, *, group: str, body: models.OffsetsInput) -> models.ResetResult:
     """Set the offsets of a group that has no members, or preview that."""
-    return await groups.reset_group(exchange.caller, group, body.offsets, is_applied=not body.dry_run)
+    return await groups.reset_group(
+        exchange.caller, group, body.offsets, is_applied=not body.dry_run, accepts_loss=body.accept_loss
+    )
 
 
 @_endpoint("GET", "/groups/{group:path}", models.GroupDetail)

@@ -1,9 +1,9 @@
 """Decides whether a range of times has lost records.
 
 A lookup by time finds the first remaining match, so it cannot show that earlier matches were deleted. Nor can the log
-start, because every quiet topic with a retention begins later than most ranges. A partition therefore stores the greatest
-timestamp that it has deleted. It stores two, because a reader expects the effect of `retention.ms`, but cannot know how
-far a trim or `retention.bytes` has reached.
+start, because every quiet topic with a retention begins later than most ranges. A partition therefore stores the
+greatest timestamp that it has deleted. It stores two, because a reader expects the effect of `retention.ms`, but cannot
+know how far a trim or `retention.bytes` has reached.
 
 Neither is later than its deletion. Otherwise one record from a wrong clock would fail all ranges for years.
 """
@@ -30,7 +30,7 @@ def describe_expired(histories: _Histories, starts_ms: Mapping[TopicPartition, i
 
 
 def _reaching(deleted_ms: Mapping[TopicPartition, int], starts_ms: Mapping[TopicPartition, int]) -> str:
-    """List the last deleted time of each topic that has lost a match. A start of 0 means the oldest remaining record."""
+    """List the last deleted time of each topic that has lost a match. A start of 0 means the oldest record."""
     latest: dict[str, int] = {}
     for key, time_ms in deleted_ms.items():
         if 0 < starts_ms[key] <= time_ms:

@@ -52,7 +52,9 @@ def check_deleted_times(
     """
     if not options.since_ms or options.since_ms == options.until_ms:
         return
-    starts_ms = {name: max(options.since_ms, ms) for name in partitions if (ms := _other_start_ms(options, name)) is not None}
+    starts_ms = {
+        name: max(options.since_ms, ms) for name in partitions if (ms := _other_start_ms(options, name)) is not None
+    }
     histories = source.histories(starts_ms)
     if trimmed := describe_trimmed(histories, starts_ms):
         if options.fail_on_data_loss:
@@ -64,7 +66,7 @@ def check_deleted_times(
 
 
 def _other_start_ms(options: ReadOptions, name: TopicPartition) -> int | None:
-    """Return the time from which the starting options read, or None for an offset or a version, which has its own check."""
+    """Return the time from which the starting options read. Return None for an offset or a version."""
     match options.starting_offsets:
         case Times(ms=ms):
             return ms if isinstance(ms, int) else ms[name]

@@ -387,7 +387,9 @@ class PartitionLog:
         if offset > self._changes.log_start_offset:
             leaving = self._segments_below(offset)
             records_end = end_of_records(self.segments, offset, start_offset=self._changes.log_start_offset)
-            affected = self._changes.segments_after(self.segments) if records_end > self._changes.log_start_offset else ()
+            affected = (
+                self._changes.segments_after(self.segments) if records_end > self._changes.log_start_offset else ()
+            )
             unexpired = (segment for segment in affected if segment.base_offset >= expired_end)
             self.change(
                 TableChange(

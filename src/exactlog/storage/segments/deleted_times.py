@@ -3,10 +3,10 @@
 The result is always the timestamp of a real record. A segment's own maximum would not do, because it includes markers
 and the records that stay. A read of exactly the range that a trim has kept would then fail.
 
-This runs on the event loop, so its work is bounded. The time index gives the maximum up to its last row, and the headers
-after that row give the rest. That is a long run in a backfill, of which only the end is read. The result is too low only
-if the index also misses a greater timestamp in that run: one that a header lacks, or one that was written after a restart
-and is below an earlier marker's.
+This runs on the event loop, so its work is bounded. The time index gives the maximum up to its last row, and the
+headers after that row give the rest. That is a long run in a backfill, of which only the end is read. The result is too
+low only if the index misses a greater timestamp: one that its header lacks, or one in the unread part of such a run
+that was written after a restart and is below an earlier marker's.
 """
 
 import logging
