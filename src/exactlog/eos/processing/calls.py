@@ -21,6 +21,7 @@ from exactlog.core.model.errors import ConfigError
 from exactlog.core.model.metrics import Histogram
 from exactlog.eos.processing.batch import BATCH_BYTES_MAX, Handled, Output, ProcessorTransaction, SkippedOutput
 from exactlog.eos.processing.crash_point import crash_if_requested
+from exactlog.eos.processing.delays.foreign import foreign_retry_error, is_foreign
 from exactlog.eos.processing.event_loops import RunCoroutine
 from exactlog.eos.processing.handler_tasks import complete
 from exactlog.eos.processing.job import ProcessorJob
@@ -87,6 +88,8 @@ class HandlerCaller:
         job = self._job
         if (shown := self._to_show(record, headers) if (headers := headers_of(record)) else record) is None:
             return CallResults([(record, SkippedOutput())])
+        if headers and is_foreign(job.options, shown):
+            return CallResults([], foreign_retry_error(job.options, shown))
         transaction = ProcessorTransaction()
         outputs = transaction._outputs
         reference = weakref.ref(transaction)
@@ -153,6 +156,8 @@ class HandlerCaller:
             if (shown := self._to_show(record, headers) if (headers := headers_of(record)) else record) is None:
                 handled.append((record, SkippedOutput()))
                 continue
+            if headers and is_foreign(job.options, shown):
+                return CallResults(handled, foreign_retry_error(job.options, shown))
             transaction = ProcessorTransaction(db)
             outputs = transaction._outputs
             running_calls[call_id] = (record, now, thread_id)

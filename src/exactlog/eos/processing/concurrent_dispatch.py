@@ -23,7 +23,7 @@ from exactlog.eos.processing.batch import BATCH_DURATION_S_MAX, Output, input_by
 from exactlog.eos.processing.call_order import Call
 from exactlog.eos.processing.call_pool import CallPool, RecordCall
 from exactlog.eos.processing.clients import POLL_S
-from exactlog.eos.processing.failures import describe
+from exactlog.eos.processing.failures import describe, next_step
 from exactlog.eos.processing.input_kinds import warn_of_library_topics
 from exactlog.eos.processing.partition import PartitionState, PendingRecord
 from exactlog.eos.processing.retries import give_up, retry_later
@@ -163,7 +163,7 @@ class ConcurrentDispatcher:
 
     def _handle_failure(self, call: RecordCall, error: BaseException) -> None:
         if not retry_later(self._job, self._assignment, call.item, error):
-            if self._options.dead_letter_topic is not None or self._options.delays.next_retry_topic(call.item.record):
+            if self._options.dead_letter_topic is not None or next_step(self._options, call.item.record, error):
                 self._give_up(call, error)
                 return
             call.final_error = error

@@ -6,6 +6,7 @@ from exactlog.core.group.retry_format import RetrySource, encode_retry_headers
 from exactlog.core.group.share.dead_letter_format import processor_letter_headers
 from exactlog.eos.errors import RecordFailedError
 from exactlog.eos.processing.batch import ANY_PARTITION, CURRENT_TIME, DeadLetterOutput, RetryOutput
+from exactlog.eos.processing.delays.foreign import ForeignRetryError
 from exactlog.eos.processing.interruptions import OutputRejectedError
 from exactlog.eos.processing.options import ProcessorOptions
 from exactlog.eos.processing.records import Record, RecordList
@@ -14,14 +15,24 @@ _REASON_CHARACTERS_MAX: Final = 1_000
 LETTER_HINT: Final = "Make that topic accept it."
 
 
+def next_step(options: ProcessorOptions, record: Record, error: BaseException) -> str | None:
+    """Return the retry topic in which a failed record waits, or None if it gets no further call."""
+    return None if isinstance(error, ForeignRetryError) else options.delays.next_retry_topic(record)
+
+
 def failure_output(options: ProcessorOptions, record: Record, error: BaseException) -> DeadLetterOutput:
-    """Return a failed record's copy for its next step, or its letter. Raises `RecordFailedError` if it has neither."""
+    """Return a failed record's copy for its next step, or its letter.
+
+    If it has neither, raise `RecordFailedError` or the `ForeignRetryError`.
+    """
     original = options.delays.original(record)
-    if (topic := options.delays.next_retry_topic(record)) is not None:
+    if (topic := next_step(options, record, error)) is not None:
         source = RetrySource(original.topic(), original.partition(), original.offset(), *original.timestamp())
         headers = encode_retry_headers(original.headers() or (), source, reason_of(error))
         return RetryOutput([(topic, record.value(), record.key(), ANY_PARTITION, CURRENT_TIME, [*headers])])
     if options.dead_letter_topic is None:
+        if isinstance(error, ForeignRetryError):
+            raise error
         raise record_failed(record, error, "Fix the handler, or pass dead_letter_topic= to continue.") from error
     headers = processor_letter_headers(
         original.headers() or (),
@@ -29,7 +40,7 @@ def failure_output(options: ProcessorOptions, record: Record, error: BaseExcepti
         topic=original.topic(),
         partition=original.partition(),
         offset=original.offset(),
-        message=reason_of(error),
+        message=f"{error}. {error.hint}" if isinstance(error, ForeignRetryError) else reason_of(error),
     )
     return DeadLetterOutput(
         [(options.dead_letter_topic, record.value(), record.key(), ANY_PARTITION, CURRENT_TIME, [*headers])]

@@ -35,6 +35,7 @@ from exactlog.eos.processing.certificates import RENEWED
 from exactlog.eos.processing.clients import ClientPair, is_missing_group
 from exactlog.eos.processing.committer import BatchCommitter
 from exactlog.eos.processing.concurrent_dispatch import ConcurrentDispatcher
+from exactlog.eos.processing.delays.foreign import ForeignRetryError
 from exactlog.eos.processing.delays.gate import DelayGate
 from exactlog.eos.processing.interruptions import DatabaseOutageError, RestartNeededError
 from exactlog.eos.processing.partition import PartitionState
@@ -120,7 +121,7 @@ class ProcessingLoop:
         self._check_logs()
         try:
             is_commit_due = self._dispatcher.dispatch(is_after_abort=self._state is LoopState.ABORTED)
-        except RecordFailedError:
+        except (RecordFailedError, ForeignRetryError):
             if self._drain(list(self._assignment)):
                 raise
             raise RestartNeededError("a transaction was aborted") from None

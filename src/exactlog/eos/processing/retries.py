@@ -5,6 +5,7 @@ import logging
 from exactlog.eos.processing import failures
 from exactlog.eos.processing.assignment import Assignment
 from exactlog.eos.processing.batch import Output, RetryOutput
+from exactlog.eos.processing.delays.foreign import ForeignRetryError
 from exactlog.eos.processing.job import ProcessorJob
 from exactlog.eos.processing.partition import PendingRecord
 from exactlog.eos.processing.records import Record
@@ -17,6 +18,8 @@ def retry_later(job: ProcessorJob, assignment: Assignment, pending: PendingRecor
     """Count a failure and schedule the next call. Return False instead if the record has used all of its retries."""
     if job.is_stopping:
         return True  # the shutdown may have caused the failure, so the next run gets the record
+    if isinstance(error, ForeignRetryError):
+        return False
     described = failures.describe(pending.record)
     is_outage = failures.is_outage(job.options, error)
     if not is_outage:

@@ -16,6 +16,7 @@ from exactlog.core.model.errors import DataLossError
 from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.processing import failures, inbox
 from exactlog.eos.processing.batch import BATCH_DURATION_S_MAX, Handled
+from exactlog.eos.processing.delays.foreign import is_foreign
 from exactlog.eos.processing.job import ProcessorJob
 from exactlog.eos.processing.partition import PendingRecord
 from exactlog.eos.processing.records import Record, partition_of
@@ -44,6 +45,7 @@ class RefillDispatcher:
         self._assignment = reader.assignment
         self._letters = letters
         self._begun: set[PartitionKey] = set()
+        self._foreign_topics: set[str] = set()
         self._failures: Counter[PartitionKey] = Counter()  # of each partition's first record, since the last new rows
         self._retry_reasons: dict[PartitionKey, str] = {}
 
@@ -52,15 +54,14 @@ class RefillDispatcher:
         return next((self._retry_reasons[each.key] for each in self._assignment if each.retries), None)
 
     def handle_ready(self) -> None:
-        has_letter = self._letters.has_one_for
         for partition in self._assignment:
             if partition.unhandled and partition.key not in self._begun:
                 self._check_letters(partition.unhandled[0].record)
         while (ready := self._reader.ready()) and not self._job.is_stopping:
-            if failed := list(takewhile(lambda each: has_letter(each.record), ready)):
-                self._skip(failed)
+            if skipped := list(takewhile(self._is_skipped, ready)):
+                self._skip(skipped)
                 continue
-            batch = takewhile(lambda each: not has_letter(each.record), ready)
+            batch = takewhile(lambda each: not self._is_skipped(each), ready)
             handled, error, _ = self._sql.handle([each.record for each in batch], BATCH_DURATION_S_MAX)
             count = inbox.finish_first(self._assignment, ready, handled)
             if handled:
@@ -68,6 +69,24 @@ class RefillDispatcher:
                 self._job.waits.stall.note_progress()
             if error is not None and not self._job.is_stopping:
                 self._handle_failure(ready[count], error)
+
+    def _is_skipped(self, pending: PendingRecord) -> bool:
+        """Return whether a record had failed, or is a retry of a topic that has left `topics` and so gets no rows."""
+        options, record = self._job.options, pending.record
+        if self._letters.has_one_for(record):
+            return True
+        if pending.partition.key[0] not in self._job.retry_topics:
+            return False
+        if not is_foreign(options, original := options.delays.original(record)):
+            return False
+        if original.topic() not in self._foreign_topics:
+            self._foreign_topics.add(original.topic())
+            _logger.warning(
+                "The refill of group %s leaves out the rows of retries of %s, because that topic is not in topics=. "
+                "To write them, restore the backup again, and refill with the topic.",
+                *(options.group, original.topic()),
+            )
+        return True
 
     def _check_letters(self, first: Record) -> None:
         self._begun.add(partition_of(first))

@@ -105,7 +105,8 @@ class DatabaseCheck:
         self._reported_topics.add(topic)
         _logger.warning(
             "Group %s has committed records of topic %s whose rows %s lacks. A refill leaves them out, because the "
-            "topic is not in topics=. To write them, add it and call run(refill=True), which also handles its newer "
+            "topic is not in topics=. To write them, %sadd it and call run(refill=True), which also handles its newer "
             "records.",
             *(self._options.group, topic, self._sql.label),
+            "restore the backup again, " if self._job.retry_topics else "",  # a refill passes the topic's retries
         )
