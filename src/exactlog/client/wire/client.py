@@ -88,7 +88,7 @@ class WireClient:
         self.append = WireAppender(self._cluster, settings).append
         self._consumer = consumer = WireConsumer(self._cluster, admin, settings)
         self.consume = consumer.consume
-        self.consume_lists = consumer.consume_lists
+        self.consume_lists, self.consume_batches = consumer.consume_lists, consumer.consume_batches
         self.consume_at = consumer.consume_at
 
     async def __aenter__(self) -> Self:

@@ -123,6 +123,24 @@ class WireConsumer:
                     if records:
                         yield topic_partition, records
 
+    async def consume_batches(
+        self, topic_partition: TopicPartition, start: Offset, end: Offset
+    ) -> AsyncIterator[list[tuple[BatchHeader, bytes]]]:
+        """See `Consumer`."""
+        reading = FetchLoop(
+            self._cluster,
+            self._admin,
+            self._settings,
+            {topic_partition: start},
+            ends={topic_partition: end},
+            isolation=IsolationLevel.READ_COMMITTED,
+            include_control=False,
+        )
+        while reading.unfinished_partitions:
+            batches = reading.batches(topic_partition, (await reading.fetch_round())[topic_partition])
+            if found := [(batch.header, batch.stored()) for batch in batches]:
+                yield found
+
     async def consume_at(
         self, topic_partition: TopicPartition, offsets: Sequence[int]
     ) -> AsyncIterator[ConsumedRecord]:

@@ -38,6 +38,10 @@ class FetchedBatch(msgspec.Struct, frozen=True, gc=False):
         """Yield the batch's records. Raises as `decode_records`."""
         return decode_records(self._buffer, self._position, header=self.header)
 
+    def stored(self) -> bytes:
+        """Return the whole batch, as the broker stores it."""
+        return bytes(self._buffer[self._position : self._position + self.header.size_bytes])
+
     def decompressed(self) -> bytes:
         """Return the encoded records (`core.record.record_format`) without the batch header.
 
