@@ -13,7 +13,7 @@ import pytest
 from confluent_kafka import Producer
 
 from exactlog.eos import FatalError, FencedError, RecordFailedError, transaction_sync
-from exactlog.eos.processing import backlog, clients, run_state
+from exactlog.eos.processing import backlog, run_state
 from exactlog.errors import ConfigError
 from exactlog.testing import Broker
 from tests.conformance.eos import processors
@@ -400,7 +400,7 @@ def test_error_of_a_run_does_not_keep_its_producer(broker, monkeypatch):
             super().__init__(settings)
             producers.append(weakref.ref(self))
 
-    monkeypatch.setattr(clients, "Producer", Watched)
+    monkeypatch.setattr("exactlog.eos.processing.producer.Producer", Watched)
 
     with pytest.raises(RecordFailedError) as caught:
         processor(broker, lambda _, transaction: transaction.send("invoices", bytes(2_000_000))).run()

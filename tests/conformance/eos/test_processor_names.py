@@ -119,7 +119,7 @@ def test_processor_that_started_during_an_outage_wins_against_one_that_reconnect
 def test_client_error_inside_a_rebalance_callback_restarts_the_clients(broker, monkeypatch):
     def fail_once(clients, _partitions):
         monkeypatch.undo()
-        clients._producer.abort_transaction(1)  # none is open
+        clients.producer.client.abort_transaction(1)  # none is open
 
     monkeypatch.setattr("exactlog.eos.processing.clients.ClientPair.assign", fail_once)
 

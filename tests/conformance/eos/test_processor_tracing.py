@@ -221,7 +221,7 @@ def test_propagator_that_raises_fails_no_record(broker, spans, monkeypatch, capl
 def test_run_and_refill_do_not_use_the_clients_that_an_agent_has_replaced(broker, spans, books, monkeypatch):
     books.lose_five_orders(broker)
     broker.produce("orders", "10")
-    monkeypatch.setattr(clients, "Producer", None)
+    monkeypatch.setattr("exactlog.eos.processing.producer.Producer", None)
     monkeypatch.setattr(clients, "Consumer", None)
 
     processor(broker, books.bill, database=books.url, tracing=True).run(follow=False, refill=True)

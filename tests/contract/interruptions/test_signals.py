@@ -107,7 +107,7 @@ def row(broker, tmp_path, handle):
         ("block", "called after commit_transaction", [1, 2]),
         ("journal-update", "Update.deciding after set", [2]),
         ("processor-concurrent", "CallPool.take_result after get", [1, 2]),
-        ("processor", "ClientPair._close_producer after purge", [1, 2]),
+        ("processor", "OutputProducer.close after purge", [1, 2]),
     ],
 )
 def test_caller_gets_its_exception_and_the_next_write_works(row, place, stored):

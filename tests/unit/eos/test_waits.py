@@ -8,7 +8,7 @@ from exactlog.eos.processing import status
 def test_outage_that_changes_its_key_logs_one_start_and_one_end(caplog, monkeypatch):
     caplog.set_level(logging.INFO, "exactlog.eos")
     monkeypatch.setattr(status, "monotonic", lambda: 100)
-    waits = status.WaitReasons("billing")
+    waits = status.WaitReasons("The processor of group billing")
     for key in ("turn", "database"):
         waits.begin(key, "a lock")
         waits.end(key)

@@ -16,13 +16,12 @@ from math import inf
 from time import monotonic
 from typing import Any, Final
 
-from confluent_kafka import Consumer, KafkaError, KafkaException, Message, Producer, TopicPartition, cimpl
+from confluent_kafka import Consumer, KafkaError, KafkaException, TopicPartition, cimpl
 
 from exactlog.core.model.errors import ConfigError
-from exactlog.eos.confluent_client import MASKS_OF_FATAL_ERRORS, reported_error
-from exactlog.eos.errors import FatalError, FencedError, RetriableError, code_of, naming_permission
+from exactlog.eos.errors import FatalError, FencedError, RetriableError
 from exactlog.eos.processing.admin import TopicAdmin
-from exactlog.eos.processing.batch import Output, output_bytes
+from exactlog.eos.processing.batch import Output
 from exactlog.eos.processing.certificates import describe_failure
 from exactlog.eos.processing.interruptions import AbortedError, OutputRejectedError, RestartNeededError
 from exactlog.eos.processing.job import ProcessorJob
@@ -33,6 +32,14 @@ from exactlog.eos.processing.membership import (
     IncrementalGuard,
     MembershipGuard,
 )
+from exactlog.eos.processing.producer import (
+    BAD_RECORD,
+    MISSING_TOPIC,
+    TOO_LARGE,
+    OutputProducer,
+    raise_if_permanent,
+    raise_if_unwritable,
+)
 from exactlog.eos.processing.settings import selects, uses_classic_protocol
 from exactlog.eos.processing.status import LOG_INTERVAL_S
 from exactlog.eos.processing.unassigned import UnassignedTopics
@@ -42,40 +49,13 @@ _logger = logging.getLogger("exactlog.eos")
 POLL_S: Final = 0.1
 _CONNECT_STEP_S: Final = 1.0
 _LEAVE_TIMEOUT_S: Final = 1.0
-_BATCH_BYTES_DEFAULT: Final = 1_000_000
-_FRAMING_BYTES_MAX: Final = 100
 
-# The errors have librdkafka's names. A leading underscore means that the client itself reports the error.
-_TOO_LARGE: Final = ("MSG_SIZE_TOO_LARGE", "RECORD_LIST_TOO_LARGE")
-_BAD_RECORD: Final = frozenset(
-    {
-        *(*_TOO_LARGE, "INVALID_RECORD", "INVALID_MSG", "INVALID_TIMESTAMP"),
-        *("TOPIC_EXCEPTION", "_UNKNOWN_PARTITION", "_INVALID_ARG"),
-    }
-)
-_MISSING_TOPIC: Final = frozenset({"UNKNOWN_TOPIC_OR_PART", "_UNKNOWN_TOPIC"})
 _FENCED: Final = frozenset({"_FENCED", "PRODUCER_FENCED", "INVALID_PRODUCER_EPOCH", "FENCED_INSTANCE_ID"})
 _NOT_A_MEMBER: Final = frozenset({"UNKNOWN_MEMBER_ID", "ILLEGAL_GENERATION", "FENCED_INSTANCE_ID"})
-_PERMANENT: Final = frozenset(
-    {
-        *(f"{resource}_AUTHORIZATION_FAILED" for resource in ("TOPIC", "GROUP", "CLUSTER", "TRANSACTIONAL_ID")),
-        *("INVALID_TRANSACTION_TIMEOUT", "INVALID_SESSION_TIMEOUT", "INVALID_GROUP_ID", "INCONSISTENT_GROUP_PROTOCOL"),
-        *("GROUP_MAX_SIZE_REACHED", "POLICY_VIOLATION", "UNSUPPORTED_VERSION", "UNSUPPORTED_COMPRESSION_TYPE"),
-        *("TOPIC_EXCEPTION", "_BAD_COMPRESSION", "_BAD_MSG", "_NOT_IMPLEMENTED"),
-    }
-)
-
-
-def _new_producer(job: ProcessorJob, settings: dict[str, Any]) -> Producer:
-    """Return a producer that no tracing agent has patched, if the processor does its own tracing.
-
-    An agent replaces the public class. Its producer would add a second `traceparent`, from an unrelated trace.
-    """
-    return (cimpl.Producer if job.options.is_traced else Producer)(settings)
 
 
 def new_consumer(job: ProcessorJob, settings: dict[str, Any]) -> Consumer:
-    """Like `_new_producer`. An agent's consumer would give each record a second span."""
+    """Return a consumer that no agent has patched if the processor traces, or each record would get two spans."""
     return (cimpl.Consumer if job.options.is_traced else Consumer)(settings)
 
 
@@ -97,13 +77,12 @@ class ClientPair:
         self._input_topic = job.topics[0]
         self._transaction_expires_at = inf
         job.certificates.note_new_clients()
-        self._reports = _ProducerCallbacks(job.certificates.watching(settings.producer)["error_cb"])
-        self._callbacks = {"error_cb": self._reports.on_error, "on_delivery": self._reports.on_delivery}
         try:
-            self._producer: Any = _new_producer(job, settings.producer | self._callbacks)
+            self.producer = OutputProducer(settings.producer, job.certificates, is_traced=job.options.is_traced)
             self.consumer: Any = new_consumer(job, job.certificates.watching(settings.consumer))
         except KafkaException as error:
             raise ConfigError(f"confluent-kafka rejects the settings: {error.args[0].str()}") from error
+        self._reports = self.producer.reports
         if "oauth_cb" in settings.consumer:  # an old confluent-kafka gets its first token only in a poll
             self.consumer.poll(0)
         self.membership = self._new_guard()
@@ -130,7 +109,7 @@ class ClientPair:
 
     def _partition_counts(self) -> dict[str, int]:
         """List the subscribed topics. The consumer must not do that, because a change would make it join."""
-        listed = self._producer.list_topics(timeout=self._timeout_s).topics
+        listed = self.producer.client.list_topics(timeout=self._timeout_s).topics
         wanted = self._job.topics
         return {name: len(listed[name].partitions) for name in listed if any(selects(each, name) for each in wanted)}
 
@@ -144,7 +123,7 @@ class ClientPair:
         servers = self._settings.producer.get("bootstrap.servers")
         while not self._job.is_stopping:
             try:
-                self._producer.init_transactions(_CONNECT_STEP_S)
+                self.producer.client.init_transactions(_CONNECT_STEP_S)
             except KafkaException as error:
                 if not error.args[0].retriable():
                     raise
@@ -171,15 +150,8 @@ class ClientPair:
                 )
         return False
 
-    def reported_error(self, error: Exception | KafkaError) -> KafkaError | None:
-        """Return the clients' error behind an exception, or None if it does not come from them."""
-        if isinstance(error, KafkaError):  # confluent-kafka unwraps its own exception when it passes through a callback
-            error = KafkaException(error)
-        reported: KafkaError | None = reported_error(error, self._producer)
-        return reported
-
     def serve_callbacks(self) -> None:
-        self._producer.poll(0)
+        self.producer.client.poll(0)
         self._admin.serve_callbacks()
 
     def assign(self, partitions: list[TopicPartition]) -> None:
@@ -213,20 +185,19 @@ class ClientPair:
         membership = self.membership.for_commit()
         if membership is None:
             raise AbortedError("the consumer was removed from its group, or has yet to serve a rebalance")
-        self._reports.undelivered, self._reports.has_discarded = None, False
-        self._producer.begin_transaction()
+        self.producer.begin()
         self._transaction_expires_at = deadline = monotonic() + self._timeout_s
         try:
-            self._produce(outputs)
+            self.producer.produce(outputs)
             deadline = monotonic() + self._timeout_s
-            self._flush(deadline)  # first, because rejected offsets would discard the queue and cost a new producer
-            self._producer.send_offsets_to_transaction(offsets, membership, self._step_timeout_s(deadline))
+            self.producer.flush(deadline)  # first, because rejected offsets would discard the queue, and cost a client
+            self.producer.client.send_offsets_to_transaction(offsets, membership, self._step_timeout_s(deadline))
             if self._reports.undelivered is not None:  # only now, because the call above names the cause of a purge
                 raise KafkaException(self._reports.undelivered[1])
         except KafkaException as error:
             if error.args[0].retriable():
                 raise  # the call timed out and is still in progress, so librdkafka would reject an abort
-            reason = self._abortable_error() or error.args[0]
+            reason = self.producer.abortable_error() or error.args[0]
             try:
                 self._abort(self._step_timeout_s(deadline))
             except KafkaException:  # after a denial of the first partition, the broker has no transaction to abort
@@ -240,16 +211,7 @@ class ClientPair:
             self._abort(self._timeout_s)
             raise AbortedError("the consumer has yet to serve a rebalance, which may have moved a partition")
         # No error of the commit is taken as an abort, because an earlier attempt of it may have succeeded.
-        self._producer.commit_transaction(self._timeout_s)
-
-    def _abortable_error(self) -> KafkaError | None:
-        """Return the error for which librdkafka requires an abort. `produce` hides it, but this call repeats it."""
-        try:
-            self._producer.begin_transaction()
-        except KafkaException as error:
-            reason: KafkaError = error.args[0]
-            return reason if reason.txn_requires_abort() else None
-        return None
+        self.producer.client.commit_transaction(self._timeout_s)
 
     def _abort(self, timeout_s: float) -> None:
         """Abort, and take a new epoch if librdkafka has discarded a record.
@@ -257,7 +219,7 @@ class ClientPair:
         librdkafka gives that record's sequence number to the next one. If Apache Kafka had stored the first record and
         lost its response, it would acknowledge the second as a duplicate, and drop it.
         """
-        self._producer.abort_transaction(timeout_s)
+        self.producer.client.abort_transaction(timeout_s)
         if self._reports.has_discarded:
             self._replace_producer()
 
@@ -267,35 +229,6 @@ class ClientPair:
             return max(deadline - monotonic(), _LEAVE_TIMEOUT_S)
         return self._timeout_s
 
-    def _flush(self, deadline: float) -> None:
-        """Wait for the deliveries, but only until one fails, because later records then stay queued until the abort."""
-        while self._producer.flush(POLL_S) and self._reports.undelivered is None and monotonic() < deadline:
-            pass
-
-    def _produce(self, outputs: Sequence[Output]) -> None:
-        # No local variable refers to the producer, because a traceback would then keep it connected after `close`.
-        for topic, value, key, partition, timestamp_ms, headers in outputs:
-            while True:
-                try:
-                    if headers or timestamp_ms:
-                        self._producer.produce(topic, value, key, partition, timestamp=timestamp_ms, headers=headers)
-                    else:
-                        self._producer.produce(topic, value, key, partition)  # keyword arguments are slow to parse
-                    break
-                except (BufferError, KafkaException, TypeError, ValueError, OverflowError) as error:
-                    self._wait_for_room(topic, error)
-
-    def _wait_for_room(self, topic: str, error: Exception) -> None:
-        """Return if `produce` failed only because the queue was full. Otherwise raise a `KafkaException`."""
-        if isinstance(error, BufferError) and len(self._producer):
-            self._producer.flush(POLL_S)
-            return
-        self.serve_callbacks()  # an earlier record's error is the cause of this one
-        invalid = KafkaError(KafkaError._INVALID_ARG, str(error))  # noqa: SLF001  a public client-side code
-        reported = error.args[0] if isinstance(error, KafkaException) else invalid
-        self._reports.note(topic, reported)
-        raise KafkaException(reported) from error
-
     def _reason_for_abort(self, error: KafkaError, outputs: Sequence[Output]) -> Exception:
         if error.name() == "INVALID_PRODUCER_ID_MAPPING":  # an idle id has expired, and librdkafka requests no new one
             self._replace_producer()
@@ -304,43 +237,28 @@ class ClientPair:
             return AbortedError(error.str())
         topic, error = self._reports.undelivered
         if error.name() == "_UNKNOWN_TOPIC":  # librdkafka reports an invalid name only once, and then as unknown
-            listed = self._producer.list_topics(topic, self._timeout_s).topics[topic].error
+            listed = self.producer.client.list_topics(topic, self._timeout_s).topics[topic].error
             if listed is not None and listed.name() == "TOPIC_EXCEPTION":
                 error = listed
         problem = f"cannot send to {topic}: {error.str()}"
-        if error.name() in _TOO_LARGE and self._shrink_batches(topic, outputs):
+        if error.name() in TOO_LARGE and self.producer.shrink_batches(topic, outputs):
+            self._replace_producer()
             return AbortedError(f"{problem}; the producer now sends smaller batches")
         if error.name() == "_UNKNOWN_PARTITION":
-            self._producer.list_topics(topic, self._timeout_s)  # the retry then knows a partition that was just added
-        if error.name() in _BAD_RECORD:
+            self.producer.client.list_topics(topic, self._timeout_s)  # the retry then knows a new partition
+        if error.name() in BAD_RECORD:
             return OutputRejectedError(problem)
         raise_if_unwritable(error, topic)
         return AbortedError(problem)
 
-    def _shrink_batches(self, topic: str | None, outputs: Sequence[Output]) -> bool:
-        """Replace the producer with one that has a lower `batch.size`, unless that cannot help.
-
-        A topic's limit applies to a record batch, and librdkafka does not split one. Once no batch can be larger than
-        the largest record, that record is the cause. This needs no permission to read the topic's settings.
-        """
-        settings = self._settings.producer
-        sizes = [output_bytes(output) for output in outputs if output[0] == topic]
-        limit = int(settings.get("batch.size", _BATCH_BYTES_DEFAULT))
-        if len(sizes) <= 1 or limit <= max(*sizes, 1):
-            return False
-        rejected_bytes = min(limit, sum(sizes) + _FRAMING_BYTES_MAX * len(sizes))
-        settings["batch.size"] = max(*sizes, rejected_bytes // 4, 1)
-        self._replace_producer()
-        return True
-
     def _replace_producer(self) -> None:
         """Replace only the producer, which keeps the batch. No transaction may be open."""
-        self._producer = _new_producer(self._job, self._settings.producer | self._callbacks)
+        self.producer.replace_client()
         self.initialize(is_first=False)
 
     def check_consumer_error(self, error: KafkaError) -> None:
         """Return only if the consumer may continue. After some errors, librdkafka would skip a batch."""
-        if error.name() in _MISSING_TOPIC:
+        if error.name() in MISSING_TOPIC:
             _logger.warning("The processor waits for a topic: %s", error.str())
             return
         if error.name() != "_FATAL" or self._is_static:  # fencing is the only fatal error of the classic protocol
@@ -379,19 +297,19 @@ class ClientPair:
         """
         expires_at = monotonic() + self._timeout_s
         with suppress(KafkaException):  # `reported_error` may have begun one; the next call repeats any other error
-            self._producer.begin_transaction()
+            self.producer.client.begin_transaction()
         offsets = [TopicPartition(self._input_topic, 0, 0)]
         membership = self.consumer.consumer_group_metadata()
         try:
-            self._producer.send_offsets_to_transaction(offsets, membership, self._timeout_s)
-            self._producer.abort_transaction(self._timeout_s)
+            self.producer.client.send_offsets_to_transaction(offsets, membership, self._timeout_s)
+            self.producer.client.abort_transaction(self._timeout_s)
         except KafkaException as failure:
             error = failure.args[0]
             if error.fatal() and error.name() in _FENCED and monotonic() < expires_at:
                 raise self._replaced(error) from None
             if error.name() not in _NOT_A_MEMBER:  # the group checks the member after the producer was accepted
                 raise
-            self._producer.abort_transaction(self._timeout_s)
+            self.producer.client.abort_transaction(self._timeout_s)
 
     def _replaced(self, error: KafkaError) -> FencedError:
         return FencedError(
@@ -402,19 +320,11 @@ class ClientPair:
     def close(self) -> None:
         """Leave the group, also after an interrupt. A member that stayed would hold its partitions for minutes."""
         try:
-            self._close_producer()
+            self.producer.close()
             self._unsubscribe()
         finally:
-            self._producer = None
+            self.producer.client = None
             self.consumer.close()
-
-    def _close_producer(self) -> None:
-        with suppress(KafkaException, *MASKS_OF_FATAL_ERRORS):  # usually none is open; otherwise it times out
-            self._producer.abort_transaction(_LEAVE_TIMEOUT_S)
-        with suppress(KafkaException, *MASKS_OF_FATAL_ERRORS):  # a producer reports its fatal error once more
-            self._producer.purge(blocking=False)
-            self._producer.poll(0)
-        self._producer = None
 
     def _unsubscribe(self) -> None:
         """Give up the partitions. A static member leaves its group only if it does that before it closes."""
@@ -429,48 +339,6 @@ class ClientPair:
         return bool(self.consumer.assignment() or (self._is_static and self.is_classic and self.consumer.memberid()))
 
 
-class _ProducerCallbacks:
-    """Receives the producer's callbacks. It does not refer to the producer, which is closed by its last reference."""
-
-    def __init__(self, next_callback: Callable[[KafkaError], object]) -> None:
-        self._next_callback = next_callback
-        self.connection_error: KafkaError | None = None
-        self.undelivered: tuple[str | None, KafkaError] | None = None
-        self.has_discarded = False
-
-    def on_error(self, error: KafkaError) -> None:
-        if error.name() != "_ALL_BROKERS_DOWN":
-            self.connection_error = error
-        self._next_callback(error)
-
-    def on_delivery(self, error: KafkaError, message: Message) -> None:
-        self.has_discarded |= error.name().startswith("_PURGE")
-        self.note(message.topic(), error)
-
-    def note(self, topic: str | None, error: KafkaError) -> None:
-        """Keep the first cause. A rejection also fails the other records, whose reports can arrive before its own."""
-        if self.undelivered is None or self.undelivered[1].name().startswith(("_PURGE", "_STATE")):
-            self.undelivered = (topic, error)
-
-
 def is_missing_group(error: KafkaError) -> bool:
     """Return whether a heartbeat got GROUP_ID_NOT_FOUND. A fatal error has its cause only in its text."""
     return error.name() == "_FATAL" and KafkaError(KafkaError.GROUP_ID_NOT_FOUND).str() in error.str()
-
-
-def raise_if_unwritable(error: KafkaError, topic: str | None) -> None:
-    """Raise `FatalError` if no record can be sent to the topic, whatever it holds."""
-    doing = f"cannot send to {topic}"
-    if error.name() in _MISSING_TOPIC:
-        raise FatalError(f"{doing}: {error.str()}", kafka_error=code_of(error.code()), hint="Create the topic.")
-    raise_if_permanent(error, doing)
-
-
-def raise_if_permanent(error: KafkaError, doing: str) -> None:
-    """Raise `FatalError` if new clients would get the same error."""
-    if error.name() in _PERMANENT:
-        raise FatalError(
-            naming_permission(f"{doing}: {error.str()}", code_of(error.code())),
-            kafka_error=code_of(error.code()),
-            hint="Correct the settings or the permissions, and start the processor again.",
-        )

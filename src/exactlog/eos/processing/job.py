@@ -28,7 +28,7 @@ class ProcessorJob:
 
     def __init__(self, options: ProcessorOptions) -> None:
         self.options = options
-        self.waits = WaitReasons(options.group)
+        self.waits = WaitReasons(f"The processor of group {options.group}")
         self.certificates = CertificateWatch(options.settings.producer, self.waits)
         self.metrics = ProcessorMetrics(options.group, self.waits)
         self.list_limits = ListLimits(options.batch_records_max)

@@ -18,7 +18,7 @@ from exactlog.eos.processing.admin import TopicAdmin
 from exactlog.eos.processing.backlog import InitialBacklog
 from exactlog.eos.processing.call_pool import CallPool
 from exactlog.eos.processing.calls import HandlerCaller
-from exactlog.eos.processing.clients import ClientPair, raise_if_permanent
+from exactlog.eos.processing.clients import ClientPair
 from exactlog.eos.processing.event_loops import SubmitCoroutine
 from exactlog.eos.processing.histories import HistoryFetcher
 from exactlog.eos.processing.interruptions import RestartNeededError
@@ -26,6 +26,7 @@ from exactlog.eos.processing.job import ProcessorJob
 from exactlog.eos.processing.list_calls import ListCaller
 from exactlog.eos.processing.loop import ProcessingLoop
 from exactlog.eos.processing.positions import PositionTracker
+from exactlog.eos.processing.producer import raise_if_permanent
 from exactlog.eos.processing.refill.plan import DatabaseRefill
 from exactlog.eos.processing.run_state import RunState
 from exactlog.eos.processing.settings import NAME
@@ -88,7 +89,7 @@ def _run_loops(state: RunState, admin: TopicAdmin, refill: DatabaseRefill | None
             except RestartNeededError as request:
                 _log_restart(job, str(request))
             except (Exception, KafkaError) as error:  # type: ignore[misc]  # its stub lacks the base class
-                if (reported := clients.reported_error(error)) is None:
+                if (reported := clients.producer.reported_error(error)) is None:
                     raise
                 _check_can_restart(job, clients, reported)
                 _log_restart(job, reported.str())

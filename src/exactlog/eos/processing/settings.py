@@ -11,6 +11,7 @@ from exactlog.eos.processing.token_file import with_token_file
 from exactlog.keepalive import silence_s_max
 
 NAME: Final = re.compile(r"[a-zA-Z0-9._-]{1,249}")  # Kafka's rule for topics and static members
+MARK_TOPIC_PREFIX: Final = "exactlog-outbox-"  # followed by the name of an outbox
 _TRUE: Final = ("true", "t", "1")
 _FALSE: Final = ("false", "f", "0")
 _EARLIEST: Final = ("earliest", "smallest", "beginning")
@@ -24,10 +25,10 @@ _SAFE_VALUES: Final = {
     "metadata.recovery.strategy": (("none",), "librdkafka could hang after a broker restart"),
 }
 _RESERVED: Final = {
-    "transactional.id": "Pass name=, which must differ between the running processors.",
+    "transactional.id": "Pass name=, from which it is derived. Each running processor needs its own.",
     "group.instance.id": "Pass name=, which must differ between the running processors.",
     "default.topic.config": "Move its settings to the top level.",
-    "on_delivery": "Remove it. The processor checks every delivery.",
+    "on_delivery": "Remove it. Every delivery is already checked.",
 }
 # librdkafka warns about a setting of the other kind of client, so settings with these prefixes go to only one.
 _CONSUMER_PREFIXES: Final = (
@@ -187,10 +188,10 @@ def _check(config: Mapping[str, Any], group: str) -> None:
         raise ConfigError(f"group.id={config['group.id']} differs from group={group!r}", hint="Remove group.id.")
     for key, hint in _RESERVED.items():
         if key in config:
-            raise ConfigError(f"a processor does not accept the setting {key}", hint=hint)
+            raise ConfigError(f"exactlog sets {key} itself, so the settings must not have it", hint=hint)
     for key, (safe_values, reason) in _SAFE_VALUES.items():
         if key in config and str(config[key]).lower() not in safe_values:
             raise ConfigError(
-                f"a processor cannot run with {key}={config[key]}, because {reason}",
+                f"cannot run with {key}={config[key]}, because {reason}",
                 hint=f"Remove the setting, or set it to {safe_values[0]}.",
             )

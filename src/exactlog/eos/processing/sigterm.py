@@ -46,7 +46,7 @@ class _SigtermHandler:
     def _raise_again(self) -> None:
         if self.runs:
             _logger.warning(
-                "The process ends, although a processor has not stopped within %g s of SIGTERM. Its uncommitted "
+                "The process ends, although a worker has not stopped within %g s of SIGTERM. Its uncommitted "
                 "records will be handled again. To wait for longer, give SIGTERM a handler that calls stop().",
                 GRACE_S,
             )

@@ -1,4 +1,4 @@
-"""The state of a processor, for health checks and for its log."""
+"""The state of a processor or a relay, for health checks and for its log."""
 
 import logging
 from collections.abc import Hashable
@@ -18,7 +18,7 @@ OVERDUE_S: Final = 5.0
 
 @dataclass(frozen=True, kw_only=True)
 class ProcessorStatus:
-    """The result of `Processor.status`.
+    """The result of `Processor.status` and `Relay.status`.
 
     Attributes:
         is_running: whether a run is in progress. A processor that waits is still running.
@@ -53,14 +53,15 @@ class WaitReasons:
     """The current reasons for delay, each under a key. Only the run changes them, and any thread may read them.
 
     Attributes:
+        worker: the subject of the log's lines, such as "The processor of group billing".
         stall: reports a delay for which the run logs no reason.
         overdue: the first delayed record. It is not among the reasons, because its wait is not a failure.
     """
 
-    def __init__(self, group: str) -> None:
+    def __init__(self, worker: str) -> None:
         self.stall = StallWatch()
         self.overdue: Overdue | None = None
-        self._group = group
+        self.worker = worker
         self._reasons: dict[Hashable, str] = {}
         self._ended_at = 0.0
         self._next_log = 0.0
@@ -72,7 +73,7 @@ class WaitReasons:
             self.stall.note_report()
         if is_logged and monotonic() >= self._next_log:
             self._next_log = monotonic() + LOG_INTERVAL_S
-            _logger.warning("The processor of group %s waits for %s", self._group, reason)
+            _logger.warning("%s waits for %s", self.worker, reason)
 
     def begin_first(self, key: Hashable, reason: str) -> None:
         """Start or continue a wait that causes the others, so that the status and the log show it instead of them."""
@@ -89,7 +90,7 @@ class WaitReasons:
         """Log the end of a logged wait after a moment, because one outage can pass from one key to another."""
         if self._next_log and not self._reasons and monotonic() >= self._ended_at + _RECOVERY_S:
             self._next_log = 0.0
-            _logger.info("The processor of group %s no longer waits.", self._group)
+            _logger.info("%s no longer waits.", self.worker)
 
     def clear(self) -> None:
         self._reasons.clear()

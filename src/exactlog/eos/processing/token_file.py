@@ -36,7 +36,7 @@ class TokenFile:
             self.load()
         except FatalError as error:
             if not self._has_warned:
-                _logger.warning("The processor keeps its previous token: %s", error)
+                _logger.warning("The client keeps its previous token: %s", error)
             self._has_warned = True
         return self._token, time() + _LIFETIME_S, "", self._extensions
 

@@ -12,8 +12,8 @@ from exactlog.core.codec.compression import Compression, compress
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.eos.processing.admin import TopicAdmin
 from exactlog.eos.processing.batch import ANY_PARTITION, Data, Output
-from exactlog.eos.processing.clients import raise_if_unwritable
 from exactlog.eos.processing.interruptions import LookupInterruptedError, OutputRejectedError
+from exactlog.eos.processing.producer import raise_if_unwritable
 from exactlog.eos.processing.settings import NAME
 
 _RULES_AGE_S_MAX: Final = 60.0
@@ -131,7 +131,7 @@ class OutputValidator:
             raise_if_unwritable(error, topic)
             # The producer reports an outage.
             return _TopicLimits(2**31, _UNLIMITED, False, _UNLIMITED, _UNLIMITED, expires_at=0.0)  # noqa: FBT003
-        configs = self._admin.configs(topic, purpose="check the processor's output before its rows are committed")
+        configs = self._admin.configs(topic, purpose="check records before they are sent")
         times = {} if configs.get("message.timestamp.type") == "LogAppendTime" else configs
         return _TopicLimits(
             partition_count,
