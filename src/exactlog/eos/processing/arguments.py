@@ -46,13 +46,7 @@ def check_handler(handle: Callable[..., object]) -> None:
 
 
 def exception_types(wait_on: object) -> tuple[type[BaseException], ...]:
-    types = tuple(wait_on) if isinstance(wait_on, Iterable) else (wait_on,)
-    if not all(isinstance(each, type) and issubclass(each, BaseException) for each in types):
-        raise ConfigError(
-            f"wait_on must hold exception types, not {wait_on!r:.80}",
-            hint="For example, pass wait_on=(ConnectionError, TimeoutError).",
-        )
-    return types
+    return _CHECKS.exception_types("wait_on", wait_on)
 
 
 def check_database(database: object, handle: Callable[..., object]) -> None:

@@ -2,6 +2,7 @@
 
 from typing import Final
 
+from exactlog.client.handler_errors import Reaction, WorkerKind, reaction_to
 from exactlog.core.group.retry_format import RetrySource, encode_retry_headers
 from exactlog.core.group.share.dead_letter_format import processor_letter_headers
 from exactlog.eos.errors import RecordFailedError
@@ -48,10 +49,9 @@ def failure_output(options: ProcessorOptions, record: Record, error: BaseExcepti
 
 
 def is_outage(options: ProcessorOptions, error: BaseException) -> bool:
-    """Return whether `wait_on` covers an error, or any error in a group. It never covers rejected output."""
-    if isinstance(error, BaseExceptionGroup):
-        return error.subgroup(options.wait_on) is not None
-    return isinstance(error, options.wait_on) and not isinstance(error, OutputRejectedError)
+    """Return whether a failed call is repeated without a limit. `wait_on` never covers rejected output."""
+    worker = WorkerKind.PROCESSOR_WITH_RETRY_STEPS if options.delays.steps_ms else WorkerKind.PROCESSOR
+    return reaction_to(error, worker, options.wait_on) is Reaction.WAIT and not isinstance(error, OutputRejectedError)
 
 
 def describe(record: Record) -> str:
