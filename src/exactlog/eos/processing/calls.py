@@ -25,7 +25,7 @@ from exactlog.eos.processing.delays.foreign import foreign_retry_error, is_forei
 from exactlog.eos.processing.event_loops import RunCoroutine
 from exactlog.eos.processing.handler_tasks import complete
 from exactlog.eos.processing.job import ProcessorJob
-from exactlog.eos.processing.records import Record, count_records, headers_of
+from exactlog.eos.processing.records import Record, contents_of, count_records, headers_of, restore
 
 if TYPE_CHECKING:
     from exactlog.eos.processing.tracing import CallSpan, CallTracer
@@ -96,6 +96,7 @@ class HandlerCaller:
         began = monotonic()
         span = None if self._tracer is None else self._tracer.begin(record, headers)
         job.running_calls[id(record)] = (record, began, None)
+        contents = contents_of([record])
         try:
             result = cast("Awaitable[object]", job.options.handle(shown, transaction))
             job.running_calls[id(record)] = (record, began, result)
@@ -108,6 +109,7 @@ class HandlerCaller:
             self._note_failure(error, began, span)
             return CallResults([], error)
         finally:
+            restore(contents)
             del job.running_calls[id(record)]
             if span is not None:
                 span.end()
@@ -162,6 +164,7 @@ class HandlerCaller:
             outputs = transaction._outputs
             running_calls[call_id] = (record, now, thread_id)
             span = None if tracer is None else tracer.begin(record, headers)
+            key, value, own_headers = record.key(), record.value(), headers and [*headers]
             try:
                 result = self._handler(shown, transaction)
                 if result is None or result is DONE or not inspect.isawaitable(result):
@@ -187,6 +190,8 @@ class HandlerCaller:
                 self._note_failure(error, now, span)
                 return CallResults(handled, error)
             finally:
+                if record.value() is not value or record.key() is not key or record.headers() != own_headers:
+                    restore([(record, key, value, own_headers)])
                 if span is not None:
                     span.end()
             handled.append((record, outputs))

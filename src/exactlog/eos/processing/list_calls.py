@@ -20,7 +20,15 @@ from exactlog.eos.processing.event_loops import RunCoroutine
 from exactlog.eos.processing.failures import is_outage
 from exactlog.eos.processing.interruptions import OutputRejectedError
 from exactlog.eos.processing.job import ProcessorJob
-from exactlog.eos.processing.records import Record, RecordList, headers_of, partition_of, records_of
+from exactlog.eos.processing.records import (
+    Record,
+    RecordList,
+    contents_of,
+    headers_of,
+    partition_of,
+    records_of,
+    restore,
+)
 
 
 class ListCaller(HandlerCaller):
@@ -67,7 +75,9 @@ class ListCaller(HandlerCaller):
 
         while start < len(records):
             members, call_bytes = self._next_list(records, start), 0
-            outcome = super().handle([RecordList(members) if len(members) > 1 else members[0]], 0, db, keep)
+            contents = contents_of(members) if len(members) > 1 else []
+            outcome = super().handle([RecordList(members) if contents else members[0]], 0, db, keep)
+            restore(contents)
             if (error := outcome.error) is None:
                 job.list_limits.note_success(partition_of(members[0]), len(members), call_bytes)
                 handled += outcome.handled
@@ -75,17 +85,24 @@ class ListCaller(HandlerCaller):
                 total_bytes += call_bytes
             else:
                 outcome = CallResults(handled, error, len(members))
-                if self._is_stale() or is_outage(job.options, error):
-                    return outcome
-                if len(members) > 1:
-                    self._undo(outcome)  # first, because it raises the database's own outage
-                job.list_limits.halve(members, error)
-                if len(members) == 1:
+                if not self._halve(members, outcome, error):
                     return outcome
             is_over = total_bytes >= BATCH_BYTES_MAX or job.is_stopping or monotonic() >= deadline
             if is_over or (error is None and start < len(records) and self._needs_commit and self._needs_commit()):
                 break
         return CallResults(handled)
+
+    def _halve(self, members: Sequence[Record], outcome: CallResults, error: BaseException) -> bool:
+        """Note a failed call, and return whether the halves of its list follow immediately."""
+        if self._is_stale():
+            return False
+        if is_outage(self._job.options, error):
+            self._job.list_limits.note_outage(members)
+            return False
+        if len(members) > 1:
+            self._undo(outcome)  # first, because it raises the database's own outage
+        self._job.list_limits.halve(members, error)
+        return len(members) > 1
 
     def _next_list(self, records: Sequence[Record], start: int) -> Sequence[Record]:
         """Return the consecutive records of one partition from `start` on. One that is skipped is alone."""

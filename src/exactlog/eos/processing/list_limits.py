@@ -10,6 +10,7 @@ from collections.abc import Sequence
 
 from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.processing.batch import BATCH_BYTES_MAX
+from exactlog.eos.processing.list_outages import ListOutages
 from exactlog.eos.processing.records import Record, partition_of
 
 _logger = logging.getLogger("exactlog.eos")
@@ -22,12 +23,18 @@ class ListLimits:
         self._records_max = records_max
         self._limits: dict[PartitionKey, int] = {}
         self._suspects: dict[PartitionKey, int] = {}
+        self._outages = ListOutages(records_max)
         self._logged: set[type] = set()
 
     def limit(self, partition: PartitionKey) -> int:
-        return self._suspects.get(partition, 0) // 2 or self._limits.get(partition, self._records_max)
+        limit = self._suspects.get(partition, 0) // 2 or self._limits.get(partition, self._records_max)
+        return min(limit, self._outages.limit(partition))
+
+    def note_outage(self, records: Sequence[Record]) -> None:
+        self._outages.note_outage(partition_of(records[0]), len(records))
 
     def note_success(self, partition: PartitionKey, record_count: int, output_bytes: int) -> None:
+        self._outages.note_success(partition, record_count)
         if self._suspects.get(partition, 0) > 0:
             self._suspects[partition] = max(self._suspects[partition] - record_count, 0)
         elif partition in self._limits and 2 * output_bytes <= BATCH_BYTES_MAX:

@@ -1,7 +1,7 @@
 """The type of an input record, and the classes that take the place of records which were already handled."""
 
 from collections.abc import Sequence
-from typing import Protocol
+from typing import Protocol, TypeAlias
 
 from exactlog.core.group.retry_format import Header
 from exactlog.core.log.positions import ReadPosition
@@ -102,6 +102,30 @@ def headers_of(record: Record) -> list[Header] | None:
     except (SystemError, UnicodeDecodeError):  # confluent-kafka cannot return a name that is not UTF-8
         record.set_headers([])
         return []
+
+
+class _Message(Record, Protocol):
+    def set_key(self, key: bytes | None, /) -> None: ...
+    def set_value(self, value: bytes | None, /) -> None: ...
+    def set_headers(self, headers: list[Header] | None, /) -> None: ...
+
+
+Contents: TypeAlias = tuple[Record, bytes | None, bytes | None, list[Header] | None]
+"""A message with the parts that a handler can change. The headers are a copy of the message's own list."""
+
+
+def contents_of(records: Sequence[Record]) -> list[Contents]:
+    """Return the contents of messages that have passed `headers_of`."""
+    return [(each, each.key(), each.value(), (found := each.headers()) and [*found]) for each in records]
+
+
+def restore(contents: list[Contents]) -> None:
+    """Undo a call's changes. Even after a success, the record may be handled again, or become a dead letter."""
+    for record, key, value, headers in contents:
+        message: _Message = record  # type: ignore[assignment]  # `cast` would be a call for each record
+        message.set_key(key)
+        message.set_value(value)
+        message.set_headers(headers)
 
 
 def position_after(record: Record, earlier: ReadPosition) -> ReadPosition:
