@@ -49,7 +49,7 @@ class TopicAdmin:
         """Create the topic with unlimited retention, or warn if its letters can expire."""
         if not self._may_exist(topic):
             try:
-                self._create_for_failures(topic)
+                self._create_for_failures(topic, _KEEP_EVERYTHING)
             except KafkaException as error:
                 if error.args[0].name() != "TOPIC_ALREADY_EXISTS":
                     _logger.warning(
@@ -75,24 +75,25 @@ class TopicAdmin:
                 *(topic, " ".join(f"-c {key}={_KEEP_EVERYTHING[key]}" for key in limits)),
             )
 
-    def prepare_retry_topic(self, topic: str) -> None:
-        """Create the topic if it is missing. Its retention is unlimited, because a refill needs its records."""
+    def prepare_retry_topic(self, topic: str, *, retention_ms: int) -> None:
+        """Create the topic if it is missing."""
         if self.is_visible(topic):
             return
         try:
-            self._create_for_failures(topic)
+            self._create_for_failures(topic, _KEEP_EVERYTHING | {"retention.ms": str(retention_ms)})
         except KafkaException as failure:
             error = failure.args[0]
             if error.name() in _REJECTED_TOPIC:
                 raise FatalError(
                     f"cannot create the retry topic {topic}: {error.str()}",
                     kafka_error=code_of(error.code()),
-                    hint="Create it with retention.ms=-1, or allow the user to. The user needs read and write on it.",
+                    hint=f"Create it with retention.ms={retention_ms}, or allow the user to. The user needs read and "
+                    "write on it.",
                 ) from failure
             if error.name() != "TOPIC_ALREADY_EXISTS":
                 raise
         else:
-            _logger.info("The processor created the retry topic %s with unlimited retention.", topic)
+            _logger.info("The processor created the retry topic %s with retention.ms=%d.", topic, retention_ms)
 
     def is_visible(self, topic: str) -> bool:
         """Return whether a topic exists and the user may describe it. This never creates it."""
@@ -219,15 +220,15 @@ class TopicAdmin:
         is_mixed = not found.members or (hasattr(found, "type") and found.type.name == "CONSUMER")
         return None if is_mixed else found
 
-    def _create_for_failures(self, topic: str) -> None:
+    def _create_for_failures(self, topic: str, configs: Mapping[str, str]) -> None:
         """Lift the size limit if the broker allows it, because a letter or a retry is larger than its record."""
         try:
-            self._create(topic, _KEEP_EVERYTHING | {"max.message.bytes": str(RECORD_BYTES_MAX)})
+            self._create(topic, {**configs, "max.message.bytes": str(RECORD_BYTES_MAX)})
         except KafkaException as error:
             if error.args[0].name() not in _REJECTED_SETTING:
                 raise
             _logger.info("The topic %s gets the default size limit: %s", topic, error.args[0].str())
-            self._create(topic, _KEEP_EVERYTHING)
+            self._create(topic, configs)
 
     def _create(self, topic: str, configs: Mapping[str, str]) -> None:
         new = NewTopic(topic, num_partitions=-1, config=dict(configs))

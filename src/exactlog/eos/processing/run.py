@@ -19,6 +19,7 @@ from exactlog.eos.processing.backlog import InitialBacklog
 from exactlog.eos.processing.call_pool import CallPool
 from exactlog.eos.processing.calls import HandlerCaller
 from exactlog.eos.processing.clients import ClientPair
+from exactlog.eos.processing.delays.retry_topics import prepare_retry_topics
 from exactlog.eos.processing.event_loops import SubmitCoroutine
 from exactlog.eos.processing.histories import HistoryFetcher
 from exactlog.eos.processing.interruptions import RestartNeededError
@@ -29,7 +30,6 @@ from exactlog.eos.processing.positions import PositionTracker
 from exactlog.eos.processing.producer import raise_if_permanent
 from exactlog.eos.processing.refill.plan import DatabaseRefill
 from exactlog.eos.processing.run_state import RunState
-from exactlog.eos.processing.settings import NAME
 from exactlog.eos.processing.token_file import TokenFile
 
 _logger = logging.getLogger("exactlog.eos")
@@ -99,20 +99,9 @@ def _run_loops(state: RunState, admin: TopicAdmin, refill: DatabaseRefill | None
 
 
 def _prepare_topics(job: ProcessorJob, admin: TopicAdmin) -> None:
-    """Create the topics for failed records, and add the retry topics to the input.
-
-    Records may still wait in the topics of removed steps, so every run reads those too. It asks for one name after
-    another, because a list of all topics is slow on a large cluster.
-    """
     if job.options.dead_letter_topic is not None:
         admin.prepare_dead_letter_topic(job.options.dead_letter_topic)
-    delays = job.options.delays
-    found = [delays.retry_topic(step + 1) for step in range(len(delays.steps_ms))]
-    for topic in found:
-        admin.prepare_retry_topic(topic)
-    while NAME.fullmatch(topic := delays.retry_topic(len(found) + 1)) and admin.is_visible(topic):
-        found.append(topic)
-    job.retry_topics = found
+    prepare_retry_topics(job, admin)
 
 
 def _new_clients(state: RunState, admin: TopicAdmin, *, is_first: bool) -> ClientPair | None:
