@@ -64,7 +64,7 @@ class InitialBacklog:
         if (partition := assignment.partitions.get(key)) is None:
             return self._due_ends.get(key, end)
         if partition.waiting and (
-            self._delays.due_ms(partition.waiting[0]) > self._began_ms or gate.waits_for_test_clock(partition)
+            self._delays.due_ms(partition.waiting[0]) > self._began_ms or gate.waits_for_next_run(partition)
         ):
             return min(end, partition.waiting[0].offset())
         return end

@@ -5,7 +5,8 @@ downtime, an order's payment and its timeout are both in the log, perhaps for di
 not come first. So a record of `delays_s` also waits for a *barrier*:
 
 1. Read the clock, and then the high watermarks of the undelayed topics. Wait until the group has committed them.
-2. Some of those records may now wait for a retry. So do the same for each retry topic, in the order of the steps.
+2. Some of those records may now wait for a retry. So do the same for each retry topic, in the order of the steps. A
+   worker of another release may have added a step since this run began, so look for a further topic after the last.
 3. Release the records that were due when the clock was read.
 
 The last stable offsets would not do, because another producer's open transaction can hide a committed payment. The
@@ -24,6 +25,7 @@ from exactlog.core.model.errors import ConfigError
 from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.processing.admin import TopicAdmin
 from exactlog.eos.processing.assignment import Assignment
+from exactlog.eos.processing.delays.retry_topics import find_retry_topic
 from exactlog.eos.processing.failures import describe
 from exactlog.eos.processing.interruptions import RestartNeededError
 from exactlog.eos.processing.job import ProcessorJob
@@ -48,6 +50,7 @@ class DelayGate:
         self._delays = job.options.delays
         self._admin = admin
         self._assignment = assignment
+        self._retry_topics = job.retry_topics.copy()  # it also gets those that this run does not read
         self._passed_ms = -inf  # the group has handled all input that had arrived by then
         self._barrier_ms = 0
         self._stages: list[list[str]] = []  # the subscriptions that the barrier has yet to wait for
@@ -84,16 +87,19 @@ class DelayGate:
         self._report(partitions)
         return released
 
-    def waits_for_test_clock(self, partition: PartitionState) -> bool:
-        """Return whether a partition's due timeout waits for a retry that a test's clock has yet to make due.
+    def waits_for_next_run(self, partition: PartitionState) -> bool:
+        """Return whether a partition's due timeout waits for a retry that this run will never handle.
 
-        A test advances its clock only after a run with `follow=False` has returned, so that run must not wait. With
-        the real clock it must, or runs that each have a new failure would never handle a timeout.
+        A run with `follow=False` must then return. Either the retry's topic is newer than the run, or a test's clock
+        has yet to make it due, and a test advances its clock only between runs. With the real clock, the run must wait
+        for its own retries, or runs that each have a new failure would never handle a timeout.
         """
         now_ms, ends = self._delays.now_ms(), self._ends or {}
-        if not self._delays.has_test_clock or not self._needs_barrier(partition, now_ms):
+        if not self._needs_barrier(partition, now_ms):
             return False
-        return any(
+        if any(self._is_unread(topic) for topic, _ in ends):
+            return True
+        return self._delays.has_test_clock and any(
             each.waiting[0].offset() < ends.get(each.key, 0) and self._delays.due_ms(each.waiting[0]) > now_ms
             for each in self._assignment.delayed
             if each.waiting
@@ -118,7 +124,7 @@ class DelayGate:
         if not self._stages:
             self._barrier_ms, self._began_at = delays.now_ms(), monotonic()
             undelayed = [each for each in self._job.topics if delays.delay_ms(each) is None]
-            self._stages = [undelayed, *([each] for each in self._job.retry_topics)]
+            self._stages = [undelayed, *([each] for each in self._retry_topics)]
         while self._stages:
             if self._ends is None:
                 self._ends = self._sample_ends(self._stages[0])
@@ -127,6 +133,11 @@ class DelayGate:
                 self._ends = {each: min(end, current[each]) for each, end in self._ends.items() if each in current}
             if self._ends and not self._has_group_reached(self._ends):
                 return
+            if len(self._stages) == 1 and (
+                added := find_retry_topic(delays, self._admin, step=len(self._retry_topics) + 1)
+            ):
+                self._retry_topics.append(added)
+                self._stages.append([added])
             del self._stages[0]
             self._ends = None
         self._passed_ms = self._barrier_ms
@@ -145,8 +156,13 @@ class DelayGate:
         for (topic, index), end in ends.items():
             if (offset := max(offsets.get((topic, index), 0), 0)) < end:
                 self._obstacle = f"the group to reach offset {end} of {topic}-{index} (it is at {offset})"
+                if self._is_unread(topic):
+                    self._obstacle += ", which is a new retry topic that this worker reads only after a restart"
                 return False
         return True
+
+    def _is_unread(self, topic: str) -> bool:
+        return topic in self._retry_topics and topic not in self._job.retry_topics
 
     def _report(self, partitions: list[PartitionState]) -> None:
         """Publish the next record that is or will be overdue, so that the gauge also rises while the loop hangs."""
