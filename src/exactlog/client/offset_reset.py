@@ -1,5 +1,6 @@
 """Resets the committed offsets of a consumer group, for the command line and for HTTP."""
 
+import re
 from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Final
 
@@ -9,6 +10,7 @@ from exactlog.client.groups import EMPTY, CommittedOffset, GroupDescription
 from exactlog.client.ports import EARLIEST, LATEST, Client
 from exactlog.core.group.limits import PROCESSOR_MARK, is_processor_group
 from exactlog.core.log.deleted_times import describe_expired, describe_trimmed
+from exactlog.core.log.positions import ORIGIN_PATTERN, check_tombstones, parse_origin
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import DataLossError, KafkaError, NotFoundError
 from exactlog.core.model.ids import Offset, TimestampMs, TopicPartition
@@ -29,6 +31,7 @@ MOVED_PROCESSOR: Final = f"{PROCESSOR_MARK}\0"
 
 The NUL is necessary, because confluent-kafka reads metadata as a C string, and would otherwise read past its end.
 """
+_PROCESSOR_ORIGIN: Final = re.compile(rf"{re.escape(PROCESSOR_MARK)}[^@]*({ORIGIN_PATTERN})")
 
 
 def kept_metadata(old: Iterable[str]) -> str:
@@ -68,6 +71,8 @@ async def reset_offsets(
     times = {key: TimestampMs(each.timestamp_ms) for key, each in targets.items() if each.timestamp_ms is not None}
     by_time = await client.list_offsets(times) if times else {}
     await _check_deleted_times(client, times, accepts_loss=accepts_loss, say=say)
+    if group is not None and group.share_offsets is None:
+        await _report_missed_tombstones(client, {key: committed[key] for key in targets if key in committed}, say)
     resets = []
     for key in sorted(targets):
         start, end = starts[key].offset or 0, ends[key].offset or 0
@@ -93,6 +98,21 @@ async def _check_deleted_times(
         say(f"data loss: {trimmed}")
     if expired := describe_expired(histories, times):
         say(expired)
+
+
+async def _report_missed_tombstones(
+    client: Client, committed: Mapping[TopicPartition, CommittedOffset], say: Callable[[str], None]
+) -> None:
+    """Check the old offsets, because a processor takes the new ones for a fresh start, and cannot notice that loss."""
+    reached = {key: each for key, each in committed.items() if each.metadata != MOVED_PROCESSOR}
+    for key, history in sorted((await client.describe_histories(reached.keys())).items()):
+        offset, stored = reached[key].offset, _PROCESSOR_ORIGIN.match(reached[key].metadata)
+        position = parse_origin(stored[1] if stored else "", offset=offset)
+        if position.topic_id in {None, history.topic_id} and (change := check_tombstones(position, history)):
+            say(
+                f"The group's old offset in {key} is {offset}, and {change.reason}. The reset cannot repair that, so "
+                "rebuild what the group derives from this topic."
+            )
 
 
 async def _find_empty_group(client: Client, group_id: str) -> GroupDescription | None:

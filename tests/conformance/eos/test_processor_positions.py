@@ -8,6 +8,7 @@ from contextlib import closing
 import pytest
 from confluent_kafka import Consumer, TopicPartition
 
+from exactlog.cli.main import main
 from exactlog.client import NewRecord
 from exactlog.core.log.positions import ReadPosition
 from exactlog.eos.processing import histories, starts
@@ -15,7 +16,7 @@ from exactlog.eos.processing.processor_format import GroupOffset, encode_metadat
 from exactlog.errors import DataLossError, LogChangedError
 from exactlog.testing import Broker
 from tests.conformance.eos import processors
-from tests.conformance.eos.processors import ORDERS, final_invoices, invoices, processor, reset_group, trim
+from tests.conformance.eos.processors import ORDERS, copy, final_invoices, invoices, processor, reset_group, trim
 from tests.contract.positions.idle_time import program_pauses_with_unread_input, running_scene
 from tests.contract.positions.logs import ChangingLog
 from tests.contract.positions.programs import PROGRAMS
@@ -130,6 +131,46 @@ def test_group_that_was_reset_to_the_start_misses_no_tombstone(log):
     processor(log.broker).run(follow=False)
 
     assert invoices(log.broker) == [b"1"]
+
+
+def rewind(log, capsys, offset):
+    """Reset the group with the command, and return its warnings."""
+    arguments = ["group", "reset-offsets", "billing", "orders", "--to", str(offset), "-b", log.broker.bootstrap_servers]
+    assert main(arguments) == 0
+    return capsys.readouterr().err
+
+
+def test_rewind_below_a_removed_tombstone_that_the_group_has_read_is_no_loss(log, capsys):
+    log.transact({"orders": [NewRecord(b"1", b"kept"), NewRecord(None, b"k"), NewRecord(b"2", b"other")]})
+    processor(log.broker).run(follow=False)
+    log.compact(["orders"], removes_tombstones=True)
+
+    def stop_after_one(order, transaction):
+        copy(order, transaction)
+        first.stop()
+
+    assert "tombstones" not in rewind(log, capsys, 2) + rewind(log, capsys, 1)
+    first = processor(log.broker, stop_after_one)
+    first.run(follow=False)
+    processor(log.broker).run(follow=False)
+
+    assert invoices(log.broker) == [b"0", b"1", None, b"2", b"1", b"2"]
+
+
+def test_reset_reports_that_the_old_offset_has_missed_a_tombstone(log, capsys):
+    processor(log.broker).run(follow=False)
+    remove_an_unread_tombstone(log)
+
+    assert "compaction removed tombstones" in rewind(log, capsys, 1)
+
+
+def test_tombstone_that_is_missed_after_a_rewind_stops_the_processor(log, capsys):
+    rewind(log, capsys, 1)
+    processor(log.broker).run(follow=False)
+    remove_an_unread_tombstone(log)
+
+    with pytest.raises(DataLossError, match="tombstones"):
+        processor(log.broker).run(follow=False)
 
 
 def test_offset_that_a_mirror_copied_with_its_metadata_is_plain(broker):

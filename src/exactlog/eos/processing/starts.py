@@ -15,6 +15,8 @@ one that is behind `sent` shows a restored log. Those stop the run unless it acc
 import logging
 import shlex
 
+from msgspec.structs import replace
+
 from exactlog.core.log.positions import (
     ChangeKind,
     LogChange,
@@ -116,8 +118,10 @@ class StartResolver:
                 *(self._options.group, self._name, history.start_offset),
             )
             return history.begin(history.start_offset)
-        if position == ReadPosition(history.start_offset):  # a reset to the start reads all that a new group would
-            return history.begin(history.start_offset)
+        if position == ReadPosition(position.offset):
+            # No processor has stored it, so it is a fresh start, as after a reset. Like a new group, that needs only
+            # the tombstones which the log still has.
+            position = replace(position, compacted_end=history.begin(position.offset).compacted_end)
         if (change := check_position(position, history, needs_tombstones=self._options.needs_tombstones)) is not None:
             self._report_change(change)
             return change.resume
