@@ -10,6 +10,7 @@ from exactlog.core.model.time_units import duration_in_ms, reason_time_is_implau
 
 TIME_HINT: Final = "Use a time such as 2026-11-27T10:00:00Z (UTC by default) or -1h30m, or milliseconds since 1970."
 
+_SIZE: Final = re.compile(r"([0-9]{1,19})(?:\.([0-9]{1,9}))? ?(?:([kmgt])(i?))?b", re.IGNORECASE | re.ASCII)
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
@@ -18,6 +19,20 @@ def whole_number(text: str) -> int | None:
     if re.fullmatch(r"[0-9]{1,19}", text) and int(text) < 2**63:
         return int(text)
     return None
+
+
+def setting_in_units(name: str, text: str) -> str:
+    """Convert a duration such as `1d`, or a size such as `10GB` or `1.5GiB`, to the number that a setting takes.
+
+    The end of the setting's name gives its unit. Any other text is returned unchanged, for the broker to validate.
+    """
+    if name.endswith(".ms") and (duration_ms := duration_in_ms(text.strip())) is not None:
+        return str(duration_ms)
+    if name.endswith(".bytes") and (size := _SIZE.fullmatch(text.strip())):
+        whole, fraction, prefix, is_binary = size.groups("")
+        exponent = " kmgt".index(prefix.lower() or " ")
+        return str(int(whole + fraction) * (1024 if is_binary else 1000) ** exponent // 10 ** len(fraction))
+    return text
 
 
 def relative_time_in_ms(text: str) -> int | None:
