@@ -1,7 +1,7 @@
 """Counts a group's unread records by fetching them, because Kafka's protocol reports only offsets."""
 
 import logging
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Mapping
 from itertools import groupby
 from typing import Final, TypeAlias
@@ -22,10 +22,14 @@ _log = logging.getLogger(__name__)
 
 
 class Unread(Struct):
-    """A count of committed records. Unless it is exact, it includes every offset that was not fetched."""
+    """A count of committed records. Unless it is exact, it includes every offset that was not fetched.
+
+    `first_ms` is the timestamp of the first record, if that was fetched.
+    """
 
     count: int
     is_exact: bool
+    first_ms: int | None = None
 
 
 async def count_unread(
@@ -45,7 +49,9 @@ async def count_unread(
         firsts = {each: max(start, stable_ends[each]) for each, start in starts.items()}
         if firsts := {each: first for each, first in firsts.items() if first < ends[each]}:
             for each, held in (await _count_held(client, firsts, ends, errors)).items():
-                unread[each] = Unread(unread[each].count + held.count, unread[each].is_exact and held.is_exact)
+                stable = unread[each]
+                first_ms = stable.first_ms if stable.count else held.first_ms
+                unread[each] = Unread(stable.count + held.count, stable.is_exact and held.is_exact, first_ms)
         if errors:
             _log.warning("unread is an upper bound: %s", errors[0])
     return unread
@@ -63,10 +69,12 @@ async def _count_in_topic(
 ) -> dict[TopicPartition, Unread]:
     counts = dict.fromkeys(starts, 0)
     offsets_left = {each: max(0, ends[each] - start) for each, start in starts.items()}
+    firsts_ms: dict[TopicPartition, int] = {}
     record_count = value_bytes = 0
     try:
         async for each, records in client.consume_lists(starts, ends=ends, isolation=IsolationLevel.READ_COMMITTED):
             counts[each] += len(records)
+            firsts_ms.setdefault(each, records[0].timestamp_ms)
             offsets_left[each] = ends[each] - records[-1].offset - 1
             record_count += len(records)
             value_bytes += sum(len(record.value or b"") for record in records)
@@ -76,7 +84,7 @@ async def _count_in_topic(
             offsets_left = dict.fromkeys(starts, 0)
     except ExactlogError as error:
         errors.append(error)
-    return {each: Unread(counts[each] + left, is_exact=left == 0) for each, left in offsets_left.items()}
+    return {each: Unread(counts[each] + left, left == 0, firsts_ms.get(each)) for each, left in offsets_left.items()}
 
 
 async def _count_held(
@@ -86,6 +94,8 @@ async def _count_held(
     counts = dict.fromkeys(starts, 0)
     offsets_left = {each: ends[each] - start for each, start in starts.items()}
     undecided: dict[TopicPartition, Counter[int]] = {each: Counter() for each in starts}  # by producer
+    begun: dict[tuple[TopicPartition, int], tuple[int, int]] = {}  # the offset and time of a transaction's first record
+    committed: defaultdict[TopicPartition, list[tuple[int, int]]] = defaultdict(list)
     record_count = value_bytes = 0
     try:
         async for found in client.consume(
@@ -94,10 +104,14 @@ async def _count_held(
             each, batch, record = found.topic_partition, found.batch, found.record
             if not batch.is_transactional:
                 counts[each] += not batch.is_control
+                committed[each].append((record.offset, record.timestamp_ms))
             elif not batch.is_control:
                 undecided[each][batch.producer_id] += 1
+                begun.setdefault((each, batch.producer_id), (record.offset, record.timestamp_ms))
             elif (marker := decode_marker(record)) is not None:
                 counts[each] += undecided[each].pop(batch.producer_id, 0) * marker.is_commit
+                if (first := begun.pop((each, batch.producer_id), None)) and marker.is_commit:
+                    committed[each].append(first)
             offsets_left[each] = ends[each] - record.offset - 1
             record_count += 1
             value_bytes += len(record.value or b"")
@@ -108,6 +122,10 @@ async def _count_held(
     except ExactlogError as error:
         errors.append(error)
     return {
-        each: Unread(counts[each] + left + (undecided[each].total() if left else 0), is_exact=left == 0)
+        each: Unread(
+            counts[each] + left + (undecided[each].total() if left else 0),
+            is_exact=left == 0,
+            first_ms=min(committed[each])[1] if committed[each] else None,
+        )
         for each, left in offsets_left.items()
     }

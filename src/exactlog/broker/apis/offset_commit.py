@@ -12,6 +12,7 @@ NOT_COORDINATOR, COORDINATOR_NOT_AVAILABLE, COORDINATOR_LOAD_IN_PROGRESS.
 from collections.abc import Sequence
 
 from exactlog.broker.handling.coordinator_requests import Later, RequestWaiter, submit_to_group
+from exactlog.broker.handling.delay_reports import accept_delay_report
 from exactlog.broker.handling.limit_rejections import log_oversized_metadata
 from exactlog.broker.handling.offset_lookup import RequestedOffsets
 from exactlog.broker.request_context import RequestContext
@@ -42,7 +43,9 @@ def handle(request: OffsetCommitRequest, context: RequestContext) -> OffsetCommi
         return _respond(request, requested.merge(outcome.errors))
 
     if not requested.offsets:
-        return respond(CommitOutcome(()))
+        errors = requested.merge(())
+        accept_delay_report(request, errors, context)
+        return _respond(request, errors)
     commit = CommitRequest(
         group_id=request.group_id,
         generation_id=request.generation_id_or_member_epoch,

@@ -11,11 +11,13 @@ STALE_MEMBER_EPOCH (KIP-848), NOT_COORDINATOR, COORDINATOR_NOT_AVAILABLE, COORDI
 
 from collections.abc import Coroutine, Mapping, Sequence
 from collections.abc import Set as AbstractSet
+from functools import partial
 
 from msgspec import Struct
 
 from exactlog.broker.coordinator.groups import Runner
 from exactlog.broker.handling.coordinator_requests import FutureWaiter, Later, RequestWaiter, read_when_committed
+from exactlog.broker.handling.delay_reports import delay_report
 from exactlog.broker.handling.turns import in_turns
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.codec.message_schema import Message
@@ -159,7 +161,11 @@ def _describe(
         topics = _all_topics(outcome, context)
     else:
         topics = tuple(_topic(topic, outcome, context) for topic in group.topics)
-    return OffsetFetchResponseGroup(group_id=group.group_id, topics=topics)
+    delays = None
+    if group.wants_delays:
+        may_describe = partial(context.would_allow, Operation.DESCRIBE, ResourceType.TOPIC)
+        delays = delay_report(context.broker, group.group_id, may_describe)
+    return OffsetFetchResponseGroup(group_id=group.group_id, topics=topics, delays=delays)
 
 
 def _failed_topics(group: OffsetFetchRequestGroup, error_code: ErrorCode) -> tuple[OffsetFetchResponseTopics, ...]:

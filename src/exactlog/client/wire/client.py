@@ -37,7 +37,7 @@ _CREATION_PAUSES_MS: Final = (50, 100, 200, 400, 800)  # Kafka reports a topic a
 class WireClient:
     """Implements `Client` by delegating each operation. `exactlog.client.ports` documents them."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0915  one statement for each operation of the ports
         self, bootstrap: Sequence[Address], settings: ClientSettings, *, connection: BrokerConnection | None = None
     ) -> None:
         self._settings = settings
@@ -70,6 +70,7 @@ class WireClient:
         self.alter_group_configs = group_admin.alter_group_configs
         self.delete_group = group_admin.delete_group
         self.list_committed_offsets = group_admin.list_committed_offsets
+        self.describe_delays = group_admin.describe_delays
         self.commit_offsets = group_admin.commit_offsets
         self.alter_share_offsets = group_admin.alter_share_offsets
         self.delete_offsets = group_admin.delete_offsets

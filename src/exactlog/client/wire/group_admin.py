@@ -11,7 +11,7 @@ from exactlog.client.wire.cluster import Cluster
 from exactlog.client.wire.connection import BrokerConnection
 from exactlog.client.wire.coordinators import Coordinators
 from exactlog.client.wire.listings import list_from_brokers
-from exactlog.client.wire.offsets import committed_offsets, offset_commit_request
+from exactlog.client.wire.offsets import committed_offsets, offset_commit_request, reported_delays
 from exactlog.client.wire.rejections import as_error_code, check, rejection, single_result
 from exactlog.client.wire.retries import retry
 from exactlog.client.wire.share_admin import (
@@ -50,6 +50,7 @@ from exactlog.core.protocol.messages.offset_delete import (
     OffsetDeleteRequestTopic,
     OffsetDeleteResponse,
 )
+from exactlog.core.protocol.messages.offset_fetch import DelayReport
 from exactlog.core.security.needs import on_group, on_topic
 
 Result = TypeVar("Result")
@@ -188,6 +189,12 @@ class WireGroupAdmin:
         return await self._retry(
             what, lambda: committed_offsets(self._coordinators, group_id, partitions, what=what, is_stable=is_stable)
         )
+
+    async def describe_delays(self, group_id: str) -> DelayReport:
+        """See `GroupAdmin`."""
+        check_text("group_id", group_id)
+        what = f"describe the delays of group {group_id}"
+        return await self._retry(what, lambda: reported_delays(self._coordinators, group_id, what=what))
 
     async def commit_offsets(
         self, group_id: str, offsets: Mapping[TopicPartition, Offset], *, detect_type: bool = False, metadata: str = ""

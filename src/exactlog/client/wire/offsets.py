@@ -19,6 +19,7 @@ from exactlog.core.protocol.messages.offset_commit import (
     OffsetCommitRequestTopic,
 )
 from exactlog.core.protocol.messages.offset_fetch import (
+    DelayReport,
     OffsetFetchRequest,
     OffsetFetchRequestGroup,
     OffsetFetchRequestTopic,
@@ -101,6 +102,19 @@ async def committed_offsets(
             if partition.committed_offset >= 0:
                 found[topic_partition] = _committed(partition)
     return found
+
+
+async def reported_delays(coordinators: Coordinators, group_id: str, *, what: str) -> DelayReport:
+    """Fetch the delays of a processor's group in a single attempt. Another broker has none."""
+    connection = await coordinators.connection(group_id)
+    version = connection.versions.pick(ApiKey.OFFSET_FETCH, at_most=LAST_VERSION_WITH_NAMES)
+    if version < _FIRST_VERSION_WITH_GROUPS:
+        return DelayReport()
+    request = OffsetFetchRequest(groups=(OffsetFetchRequestGroup(group_id=group_id, wants_delays=True),))
+    response = await coordinators.request(group_id, request, OffsetFetchResponse, version=version)
+    result = single_result(response.groups, what)
+    coordinators.check(group_id, result.error_code, what, needs=[on_group(Operation.DESCRIBE, group_id)])
+    return result.delays or DelayReport()
 
 
 def _committed(partition: OffsetFetchResponsePartition | OffsetFetchResponsePartitions) -> CommittedOffset:

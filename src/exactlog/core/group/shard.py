@@ -129,6 +129,8 @@ class GroupShard:
         """No id is in both this and `_groups`."""
         self._rejecting_groups: dict[ProducerId, set[str]] = {}
         """The groups that have rejected each open transaction for a lost partition. Its marker removes the entry."""
+        self.delays_ms: dict[str, dict[str, int]] = {}
+        """The delays that each group's workers have reported, by topic. They are not stored, and decide nothing."""
         self.shares: ShareMachine | None = None
         """The share groups and group settings, once any are used. Their ids differ from those of other groups."""
 
@@ -294,6 +296,12 @@ class GroupShard:
             self._rejecting_groups.setdefault(request.producer.producer_id, set()).add(request.group_id)
         draft.respond(waiter, outcome)
         return draft.decision()
+
+    def note_delays(self, group_id: str, delays_ms: Mapping[str, int]) -> None:
+        """Keep a worker's report. Earlier delays stay only for the topics that some member still subscribes to."""
+        subscribed = self.subscribed_topics(group_id)
+        earlier = self.delays_ms.get(group_id, {})
+        self.delays_ms[group_id] = {name: earlier[name] for name in earlier.keys() & subscribed} | dict(delays_ms)
 
     # --- admin requests ---
 
@@ -625,11 +633,14 @@ class GroupShard:
             case GroupMetadataRecord(group_id, metadata):
                 if metadata is None:
                     self._groups.pop(group_id, None)
+                    self.delays_ms.pop(group_id, None)
                 else:
                     self._group(group_id).replay(metadata)
-            case OffsetCommitRecord(group_id, _, committed):
+            case OffsetCommitRecord(group_id, topic_partition, committed):
                 if committed is not None:
                     self._ensure_group(group_id)
+                elif group_id in self.delays_ms:
+                    self.delays_ms[group_id].pop(topic_partition.topic, None)
             case ConsumerGroupRecord():
                 self._replay_consumer_group(record)
             case UnknownRecord():
@@ -645,6 +656,7 @@ class GroupShard:
             self._groups.pop(group_id, None)
         elif group.is_deleted:
             self._consumer_groups.pop(group_id, None)
+            self.delays_ms.pop(group_id, None)
             if self._latest.partitions(group_id):
                 self._ensure_group(group_id)
 

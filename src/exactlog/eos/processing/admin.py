@@ -172,6 +172,13 @@ class TopicAdmin:
                 raise KafkaException(each.error)
         return offsets
 
+    def begin_commit(self, group: str, offsets: list[TopicPartition]) -> Future[Any]:
+        """Send offsets without waiting. The caller must end a slow request with `close`; see `_coordinator_result`."""
+        wanted = [ConsumerGroupTopicPartitions(group, offsets)]
+        requests = self._connected().alter_consumer_group_offsets(wanted, request_timeout=_TIMEOUT_S_MAX)
+        request: Future[Any] = requests[group]
+        return request
+
     def group_phase(self, group: str) -> GroupPhase:
         found = self._classic_group(group)
         if found is None:

@@ -35,6 +35,7 @@ from exactlog.eos.processing.certificates import RENEWED
 from exactlog.eos.processing.clients import ClientPair, is_missing_group
 from exactlog.eos.processing.committer import BatchCommitter
 from exactlog.eos.processing.concurrent_dispatch import ConcurrentDispatcher
+from exactlog.eos.processing.delay_report import DelayReporter
 from exactlog.eos.processing.delays.foreign import ForeignRetryError
 from exactlog.eos.processing.delays.gate import DelayGate
 from exactlog.eos.processing.interruptions import DatabaseOutageError, RestartNeededError
@@ -78,6 +79,7 @@ class ProcessingLoop:
         self._clients = clients
         self._assignment = Assignment(clients.consumer, run.job.waits, self._handle_event)
         self._gate = DelayGate(run.job, admin, self._assignment)
+        self._reporter = DelayReporter(run.job, admin)
         self._dispatcher = (
             SerialDispatcher(run, self._assignment)
             if run.pool is None
@@ -111,6 +113,7 @@ class ProcessingLoop:
 
     def _step(self) -> None:
         self._clients.serve_callbacks()
+        self._reporter.step()
         self._dispatcher.poll(self._gate.release())
         self._clients.note_polled()
         self._note_if_idle()
@@ -201,6 +204,7 @@ class ProcessingLoop:
         if self._clients.is_eager:
             self._end(list(self._assignment))
         keys = [(each.topic, each.partition) for each in assigned]
+        self._reporter.note_assigned(topic for topic, _ in keys)
         self._gate.check_retention([topic for topic, _ in keys])
         starts = self._find_starts(keys)
         self._clients.assign(

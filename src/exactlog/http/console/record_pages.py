@@ -14,6 +14,7 @@ from exactlog.client.transactions import ONGOING
 from exactlog.core.group.share.dead_letter_format import DeadLetter
 from exactlog.core.model.authorization import Operation
 from exactlog.core.model.errors import ExactlogError, NotFoundError
+from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.topic_name import reason_name_is_invalid
 from exactlog.core.topic_kinds import TopicKind, kind_among, kind_of
 from exactlog.http.caller import Caller
@@ -22,6 +23,7 @@ from exactlog.http.console.dead_letters import dead_letter_in, letter_states
 from exactlog.http.console.forms import with_query_form
 from exactlog.http.console.produce_pages import may_write, returned_form, subjects_of
 from exactlog.http.console.rendering import ROWS, render, topic_name
+from exactlog.http.console.retry_records import retry_view
 from exactlog.http.exchange import Exchange, Handler
 from exactlog.http.limits import MIB
 from exactlog.http.models import Count, Input, Order, PartitionIndex, ShortText
@@ -232,6 +234,7 @@ async def _record(exchange: Exchange) -> Response:
         exchange,
         "record",
         letter=letter,
+        retry=await retry_view(caller, TopicPartition(name, query.partition), found),
         letter_state=states.get((query.partition, query.offset)),
         kind=kind_of(name, record),
         source_kind=_source_kind(letter),

@@ -93,6 +93,7 @@ def render(exchange: Exchange, template: str, **values: object) -> Response:
             values,
             url=partial(_url, _root(exchange)),
             user=user,
+            now_ms=exchange.caller.services.clock.now_ms(),
             has_registry=has_registry,
             may=Rights(exchange.caller),
             new_token=exchange.server.submissions.new_token,

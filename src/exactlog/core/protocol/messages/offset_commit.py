@@ -10,11 +10,14 @@
 - v10: topic ids replace names (KIP-848).
 """
 
-from typing import Annotated
+from typing import Annotated, Final
 
 from exactlog.core.codec.message_schema import Message, Structure
 from exactlog.core.codec.wire_types import Field, Int16, Int32, Int64, String, Uuid
 from exactlog.core.model.ids import ZERO_UUID
+
+DELAY_REPORT_PARTITION: Final = 2_000_000_001
+"""No topic has this partition. An offset for it reports a processor's delay (docs/formats/delay_report.md)."""
 
 
 class OffsetCommitRequestPartition(Structure):

@@ -8,6 +8,8 @@
 - v8: several groups per request (KIP-709).
 - v9: member id and epoch (KIP-848).
 - v10: topic ids replace names (KIP-848).
+
+exactlog adds the tagged fields `wants_delays` and `delays` (docs/formats/delay_report.md).
 """
 
 from typing import Annotated
@@ -15,6 +17,7 @@ from typing import Annotated
 from exactlog.core.codec.message_schema import Message, Structure
 from exactlog.core.codec.wire_types import Bool, Field, Int16, Int32, Int64, String, Uuid
 from exactlog.core.model.ids import ZERO_UUID
+from exactlog.core.protocol.messages.produce import FIRST_TAG_OF_OUR_OWN
 
 
 class OffsetFetchRequestTopic(Structure):
@@ -35,6 +38,7 @@ class OffsetFetchRequestGroup(Structure):
     member_id: Annotated[String | None, Field("9+", ignorable=True)] = None
     member_epoch: Annotated[Int32, Field("9+", ignorable=True)] = -1
     topics: tuple[OffsetFetchRequestTopics, ...] | None = ()
+    wants_delays: Annotated[Bool, Field("8+", tag=FIRST_TAG_OF_OUR_OWN)] = False
 
 
 class OffsetFetchRequest(Message):
@@ -79,10 +83,26 @@ class OffsetFetchResponseTopics(Structure):
     partitions: tuple[OffsetFetchResponsePartitions, ...] = ()
 
 
+class ReportedDelay(Structure):
+    """A processor's delay in a topic, and the time of the group's last commit in each of its partitions, or -1."""
+
+    name: String = ""
+    delay_ms: Int64 = 0
+    commit_times_ms: tuple[Int64, ...] = ()
+
+
+class DelayReport(Structure):
+    """The delays that a group's workers have reported, and the broker's time."""
+
+    now_ms: Int64 = 0
+    topics: tuple[ReportedDelay, ...] = ()
+
+
 class OffsetFetchResponseGroup(Structure):
     group_id: String = ""
     topics: tuple[OffsetFetchResponseTopics, ...] = ()
     error_code: Int16 = 0
+    delays: Annotated[DelayReport | None, Field("8+", tag=FIRST_TAG_OF_OUR_OWN)] = None
 
 
 class OffsetFetchResponse(Message):
