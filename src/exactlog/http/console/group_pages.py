@@ -14,8 +14,10 @@ from exactlog.core.group.load_records import LOAD_PREFIX, loaded_topic
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.http.caller import Caller
 from exactlog.http.console import charts
+from exactlog.http.console.dead_letters import find_letter_topics
 from exactlog.http.console.forms import with_query_form
 from exactlog.http.console.group_lag import blockers_of, with_uncommitted
+from exactlog.http.console.losses import pending_letters
 from exactlog.http.console.queue_pages import queue_view
 from exactlog.http.console.rendering import (
     OPENING_WAIT_S,
@@ -161,7 +163,7 @@ async def _group(exchange: Exchange) -> Response:
         lag=charts.trend(series) if has_chart and not is_sink_record(query.id) else None,
         purpose_note=purpose_note(query.id),
         is_lag_report=is_lag_report(query.id),
-        is_processor=is_processor_group(each.metadata for each in group.offsets),
+        is_processor=_is_processor(group),
         queue=await queue_view(exchange, group),
         may_reset=caller.allows(Operation.READ, ResourceType.GROUP, query.id),
         may_delete=caller.allows(Operation.DELETE, ResourceType.GROUP, query.id),
@@ -223,7 +225,31 @@ async def _reset(exchange: Exchange) -> Response:
 
 async def _confirm_deletion(exchange: Exchange) -> Response:
     group = await groups.describe_group(exchange.caller, exchange.query(IdQuery).id, wait_s=0)
-    return render(exchange, "group_deletion", group=group, purpose_note=purpose_note(group.group))
+    letters, errors = [], list[str]()
+    if is_processor := _is_processor(group):
+        names, errors = await exchange.unless_disconnected(find_letter_topics(exchange, group.group))
+        letters = [await pending_letters(exchange, name, group.group) for name in names]
+    return render(
+        exchange,
+        "group_deletion",
+        group=group,
+        purpose_note=purpose_note(group.group),
+        is_processor=is_processor,
+        letters=letters,
+        are_letters_counted=not errors and all(each.is_complete and not each.error for each in letters),
+        share_start=await _share_start(exchange.caller, group),
+    )
+
+
+def _is_processor(group: GroupDetail) -> bool:
+    return bool(group.waiting) or is_processor_group(each.metadata for each in group.offsets)
+
+
+async def _share_start(caller: Caller, group: GroupDetail) -> str | None:
+    """Return where a share group would start again, or None if the user may not see that."""
+    if group.protocol_type != "share" or not caller.allows(Operation.DESCRIBE_CONFIGS, ResourceType.GROUP, group.group):
+        return None
+    return (await (await caller.client()).describe_group_configs(group.group))["share.auto.offset.reset"]
 
 
 async def _delete(exchange: Exchange) -> Response:

@@ -14,6 +14,7 @@ from exactlog.http.caller import Caller
 from exactlog.http.console import charts
 from exactlog.http.console.group_lag import blockers_of
 from exactlog.http.console.group_pages import page_of_groups
+from exactlog.http.console.losses import pending_letters, waiting_records
 from exactlog.http.console.rendering import (
     OPENING_WAIT_S,
     ROWS,
@@ -221,7 +222,14 @@ async def _grow(exchange: Exchange) -> Response:
 async def _confirm_deletion(exchange: Exchange) -> Response:
     caller, name = exchange.caller, topic_name(exchange)
     consumers = sorted((each.group for each in await groups.consumers_of(caller, name)), key=is_sink_record)
-    return render(exchange, "topic_deletion", topic=caller.topic(name, Operation.DESCRIBE), consumers=consumers)
+    return render(
+        exchange,
+        "topic_deletion",
+        topic=caller.topic(name, Operation.DESCRIBE),
+        consumers=consumers,
+        letters=await exchange.unless_disconnected(pending_letters(exchange, name)),
+        waiting=await waiting_records(caller, name, [each for each in consumers if not is_sink_record(each)]),
+    )
 
 
 async def _delete(exchange: Exchange) -> Response:
