@@ -63,7 +63,7 @@ def cli(context: click.Context) -> None:
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the command line and return its exit code. `arguments` defaults to `sys.argv[1:]`."""
-    settings = Settings()
+    settings = Settings(arguments=tuple(sys.argv[1:] if arguments is None else arguments))
     prepare_streams()
     try:
         result = cli.main(arguments, "exactlog", standalone_mode=False, obj=settings)
@@ -73,7 +73,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return ExitCode.OK
     except ExactlogError as error:
         _flush_or_discard_output()
-        _correct_advice(error, sys.argv[1:] if arguments is None else arguments)
+        _correct_advice(error, settings.arguments)
         _report(error, settings)
         return exit_code_of(error)
     except click.UsageError as error:

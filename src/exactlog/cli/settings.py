@@ -38,6 +38,7 @@ class Settings:
         has_command_config: whether `command_config` comes from a flag, and not from the environment.
         assignments: the values of -X.
         properties: the client properties of both, once `cli.client` has read them. A pipe can be read only once.
+        arguments: the whole command line, for a hint that repeats it.
     """
 
     bootstrap: str = BOOTSTRAP_DEFAULT
@@ -53,6 +54,7 @@ class Settings:
     has_command_config: bool = False
     assignments: tuple[str, ...] = field(default=(), repr=False)
     properties: Mapping[str, str] | None = field(default=None, repr=False)
+    arguments: tuple[str, ...] = field(default=(), repr=False)
 
     def output_of_list(self) -> OutputFormat:
         """Return the format for a list or an object. The default is a table on a terminal and JSON elsewhere."""

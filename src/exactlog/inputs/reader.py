@@ -52,7 +52,7 @@ class InputReader:
             arrays or (Arrays.ALL if options.format == "json" else Arrays.DOCUMENT),
             hint="If the input is not JSON, choose another --format.",
         )
-        self._csv = CsvReader(options, note=say)
+        self._csv = CsvReader(options, name=str(getattr(stream, "name", "")), note=say)
 
     def size(self) -> int | None:
         """Return the size of a regular file, or None for any other input."""

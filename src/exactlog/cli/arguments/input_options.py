@@ -41,7 +41,8 @@ _TEXT_OPTIONS: Final = (
     click.option(
         "--doubtful-rows",
         type=click.Choice(get_args(DoubtfulRows)),
-        help="What to do with a CSV row that looks like totals, units or a note. Default: fail.",
+        help="What to do with a CSV row that looks like totals, units or a note. Default: fail. force-skip also "
+        "lets it, --skip-lines and --skip-footer leave out lines that may be data.",
     ),
     click.option(
         "--allow-short-rows",

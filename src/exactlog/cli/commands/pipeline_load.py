@@ -1,9 +1,12 @@
 """`exactlog pipeline load`: write CSV, JSON or Parquet files to a topic exactly once."""
 
 import logging
+import re
+import shlex
+from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import click
 import msgspec
@@ -20,12 +23,17 @@ from exactlog.cli.settings import Command, Settings
 from exactlog.core.codec.compression import Compression
 from exactlog.core.text.decoding import InputError
 from exactlog.inputs.reader import InputOptions
+from exactlog.secret_text import without_secrets
 
 if TYPE_CHECKING:
     from exactlog.pipeline.load.plan import FileLoad, FileOutcome
     from exactlog.pipeline.typed.value_conventions import ValueFormatArguments
 
 _log = logging.getLogger("exactlog.pipeline")
+
+_SECRET_PROPERTY: Final = re.compile(
+    r"((?:password|secret|token|jaas|credential|key)[\w.]*=).*", re.IGNORECASE | re.DOTALL
+)
 
 
 @click.command(cls=Command)
@@ -146,6 +154,7 @@ def load(
         is_moved=is_moved,
         compression=Compression[compression.upper()],
         transaction_timeout_ms=transaction_timeout_ms,
+        command=_without_arguments(settings.arguments, [*sources, topic]),
     )
     with ending_if_bucket_is_silent():
         files = plan_load(sources, options)
@@ -159,7 +168,18 @@ def load(
         with running(settings, job) as (spark, _), ending_if_bucket_is_silent(probed):
             outcomes = load_in_tasks(SparkTasks(spark), files, say=settings.say)
     report = summarize(topic, outcomes, say=settings.say)
-    write_object(msgspec.to_builtins(report), output=settings.output_of_list())
+    row = {name: each for name, each in msgspec.to_builtins(report).items() if each or not name.startswith("left_out")}
+    write_object(row, output=settings.output_of_list())
+
+
+def _without_arguments(words: Sequence[str], arguments: Sequence[str]) -> str:
+    """Return this command line with only its options, quoted for a shell."""
+    options = [each for each in click.get_current_context().command.params if isinstance(each, click.Option)]
+    with_value = {name for each in options if not (each.is_flag or each.count) for name in each.opts}
+    positions = [index for index, before in enumerate(["", *words[:-1]]) if before not in with_value]
+    left_out = [index for index in positions if words[index] in arguments][-len(arguments) :]
+    kept = (word for index, word in enumerate(words) if index not in left_out and word != "--")
+    return shlex.join(["exactlog", *(without_secrets(_SECRET_PROPERTY.sub(r"\1***", word)) for word in kept)])
 
 
 def _load_in_order(settings: Settings, files: "list[FileLoad]") -> "list[FileOutcome]":
@@ -180,7 +200,7 @@ def _load_in_order(settings: Settings, files: "list[FileLoad]") -> "list[FileOut
             if len(files) == 1:
                 raise
             hint = f"{error.hint} {len(outcomes)} file(s) before it are loaded, and a repeated command skips them."
-            raise InputError(f"{file.source.name}: {error}", hint=hint.strip()) from error
+            raise InputError(f"{file.source.name}: {error}", hint=f"{hint} {file.own_hint(error)}".strip()) from error
     if changed:
-        raise first_failure(changed, loaded_count=len(outcomes))
+        raise first_failure(changed, files, loaded_count=len(outcomes))
     return outcomes

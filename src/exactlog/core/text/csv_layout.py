@@ -15,10 +15,11 @@ from typing import Final, Literal, TypeAlias
 
 from msgspec import Struct
 
+from exactlog.core.text.csv_doubts import FORCE_SKIP, MISSING, Doubt, FigureColumns, is_blank, units_doubt
 from exactlog.core.text.csv_quotes import Quoting, cell_reader
 from exactlog.core.text.decoding import InputError
 
-DoubtfulRows: TypeAlias = Literal["skip", "keep"]
+DoubtfulRows: TypeAlias = Literal["skip", "keep", "force-skip"]
 
 SEPARATORS: Final = "\t;,|"
 LAYOUT_HINT: Final = "If the header or the separator was not recognized, set --skip-lines or --separator."
@@ -30,7 +31,6 @@ _SHOWN_HEADER_LENGTH_MAX: Final = 200
 _DECLARATION: Final = re.compile(r'"?sep=(.)"?\n?')  # Excel's way to state the separator
 _NUMBER: Final = re.compile(r"\s*[-+]?([0-9]+([.,][0-9]+)*|\.[0-9]+)([eE][-+]?[0-9]+)?\s*")
 _YEAR: Final = re.compile(r"(19|20)[0-9][0-9]")
-_MISSING: Final = re.compile(r"\s*(|[-.?*]+|#?n/?a|nan|null|none|\\n|-?inf)\s*", re.IGNORECASE)
 _CODED: Final = re.compile(r"[0-9@]|://")
 """Occurs in numbers, dates, ids and addresses."""
 _VALUE_KINDS: Final = re.compile(
@@ -47,7 +47,8 @@ class CsvOptions(Struct, frozen=True, kw_only=True):
         allows_duplicate_columns: whether the second column called `name` becomes `name_2`.
         columns: the names of the columns, if the file has no header.
         skip_footer: the number of lines below the table, without the empty ones at the end.
-        doubtful_rows: what to do with a row that looks like totals, units or a note. None rejects it.
+        doubtful_rows: what to do with a row that looks like totals, units or a note. None rejects it. `skip`
+            rejects one that may be data, as `skip_lines` and `skip_footer` do, and `force-skip` turns those checks off.
     """
 
     separator: str | None = None
@@ -69,7 +70,7 @@ class CsvLayout(Struct, frozen=True):
         has_spaces: whether a space follows each separator.
         header: the names as a repeat of the header has them. In `columns`, a repeated name has a suffix.
         has_header: whether the first line has the names. Otherwise the user has stated them.
-        units_end: the number of the last line below the header that looks like units or a second header, or 0.
+        units: the lines below the header that look like units or a second header, by number.
         width_hint: the likely reason why rows have another width, if the first rows show one.
     """
 
@@ -79,7 +80,7 @@ class CsvLayout(Struct, frozen=True):
     has_spaces: bool
     header: tuple[str, ...]
     has_header: bool = True
-    units_end: int = 0
+    units: dict[int, Doubt] = {}
     width_hint: str | None = None
 
 
@@ -99,14 +100,16 @@ class _Row(Struct, frozen=True):
         return self.extent <= width <= len(self.cells)
 
 
-def is_blank(cells: Sequence[str]) -> bool:
-    return not "".join(cells).strip()
-
-
-def find_layout(lines: list[str], options: CsvOptions, *, is_last: bool) -> CsvLayout | None:
+def find_layout(
+    lines: list[str], options: CsvOptions, *, is_last: bool, prefers_tabs: bool = False
+) -> CsvLayout | None:
     """Return the layout, or None if it takes more lines. Raises `InputError` if it is in doubt."""
-    separator, rows = _find_table(lines, options)
-    if not rows or not (is_last or options.columns or _is_settled(rows)):
+    separator, rows = _find_table(lines, options, prefers_tabs=prefers_tabs)
+    if not (is_last or (rows and (options.columns or _is_settled(rows)))):
+        return None
+    if options.skip_lines and options.doubtful_rows != "force-skip":
+        _reject_skipped_rows(lines[: options.skip_lines], separator, rows, options)
+    if not rows:
         return None
     first, *data = rows
     width = len(options.columns) or _width(rows)
@@ -115,6 +118,8 @@ def find_layout(lines: list[str], options: CsvOptions, *, is_last: bool) -> CsvL
         return CsvLayout(separator, first.line, options.columns, has_spaces, options.columns, has_header=False)
     if options.skip_lines is None:
         _reject_doubtful_header(lines, separator, rows)
+    if width == 1 and options.separator is None:
+        _reject_spaced_table(lines, options)
     names = [cell.strip().strip('"') if has_spaces else cell.strip() for cell in first.cells[:width]]
     return CsvLayout(
         separator,
@@ -122,12 +127,12 @@ def find_layout(lines: list[str], options: CsvOptions, *, is_last: bool) -> CsvL
         _column_names(names, first.line, allows_duplicates=options.allows_duplicate_columns),
         has_spaces,
         tuple(names),
-        units_end=_units_end(data),
+        units=_find_units(data),
         width_hint=_row_names_hint(first, data) or _other_header_hint(width, data),
     )
 
 
-def _find_table(lines: list[str], options: CsvOptions) -> tuple[str, list[_Row]]:
+def _find_table(lines: list[str], options: CsvOptions, *, prefers_tabs: bool = False) -> tuple[str, list[_Row]]:
     """Return the separator, and the sampled rows from the header on."""
     stated, skipped = options.separator, options.skip_lines or 0
     if lines and (declared := _DECLARATION.fullmatch(lines[0])) and declared[1] != '"':
@@ -144,6 +149,8 @@ def _find_table(lines: list[str], options: CsvOptions) -> tuple[str, list[_Row]]
     starts = {separator: rows[0].line for separator, rows in split.items() if _is_table(rows)}
     # If no separator gives a table, the first line decides alone, and its rows are short or missing.
     found = {each: split[each] for each, line in starts.items() if line == min(starts.values())} or split
+    if prefers_tabs and ("\t" in starts or "\t" in found):
+        return "\t", tables["\t"]
     chosen = _only_separator(found) if found else stated or ","  # Without any, the file has one column.
     return chosen, tables[chosen]
 
@@ -227,15 +234,15 @@ def _labels(row: _Row, data: Sequence[_Row]) -> list[str]:
         for index, label in enumerate(row.cells)
         if data and all(_NUMBER.fullmatch("".join(other.cells[index : index + 1])) for other in data)
     ]
-    return [] if any(map(_NUMBER.fullmatch, above)) else [each for each in above if not _MISSING.fullmatch(each)]
+    return [] if any(map(_NUMBER.fullmatch, above)) else [each for each in above if not MISSING.fullmatch(each)]
 
 
-def _units_end(data: Sequence[_Row]) -> int:
-    """Return the line of the last leading row of units. Data loggers write several, such as `W/m2` above `Avg`."""
+def _find_units(data: Sequence[_Row]) -> dict[int, Doubt]:
+    """Find the leading rows of units. Data loggers write several, such as `W/m2` above `Avg`."""
     for count in range(min(_UNITS_ROWS_MAX, len(data) // 2), 0, -1):
         if all(_is_units(row, data[count:]) for row in data[:count]):
-            return data[count - 1].line
-    return 0
+            return {row.line: units_doubt(row.cells, [each.cells for each in data[count:]]) for row in data[:count]}
+    return {}
 
 
 def _is_units(row: _Row, data: Sequence[_Row]) -> bool:
@@ -245,13 +252,7 @@ def _is_units(row: _Row, data: Sequence[_Row]) -> bool:
 
 def _reject_doubtful_header(lines: list[str], separator: str, rows: list[_Row]) -> None:
     """Raise `InputError` if the header may be a row of data, which would be lost, as would the lines above it."""
-    header, *data = rows
-    others = [row.cells for row in data if row.cells != header.cells]
-    columns = [
-        (name.strip(), [cell for cells in others if (cell := "".join(cells[index : index + 1]).strip())])
-        for index, name in enumerate(header.cells)
-    ]
-    is_proven = bool(_labels(header, data)) or any(_names_values(name, cells) for name, cells in columns)
+    header, columns, is_proven = rows[0], _columns_of(rows), _has_proven_header(rows)
     skipped = header.line - 1
     above = lines[skipped - 1] if skipped and not _DECLARATION.fullmatch(lines[skipped - 1]) else ""
     title = _Row(skipped, next(cell_reader([above], separator, None), []))
@@ -275,10 +276,68 @@ def _reject_doubtful_header(lines: list[str], separator: str, rows: list[_Row]) 
         raise InputError(f"line {header.line} may be the header below a title, or data", hint=one_column + hint)
 
 
+def _reject_skipped_rows(above: list[str], separator: str, rows: list[_Row], options: CsvOptions) -> None:
+    """Raise `InputError` if `skip_lines` costs a row: one of the skipped lines, or the one that becomes the header."""
+    if not rows:
+        table = _find_table(above, CsvOptions(separator=options.separator, quoting=options.quoting))[1]
+        lost = table[-1] if _is_table(table) and not options.columns else None
+    else:
+        width = len(options.columns) or _width(rows)
+        wide = [row for row in _sample(above, separator, 0, options.quoting) if row.extent == width]
+        if options.columns:
+            lost = next((row for row in wide if _is_data([row, *rows])), None)
+        else:
+            is_below_header = width > 1 and any(all(row.cells[:width]) for row in wide) and not _has_proven_header(rows)
+            lost = rows[0] if is_below_header or (wide and _is_data(rows)) else None
+    if lost is not None:
+        raise InputError(
+            f"--skip-lines would lose line {lost.line}, which may be a row",
+            hint=f"If this file has fewer lines above its table, lower that flag or leave it out. If the line is not "
+            f"data, pass {FORCE_SKIP}.",
+        )
+
+
+def _is_data(rows: list[_Row]) -> bool:
+    """Return whether the first row has values like those below it."""
+    figures = FigureColumns(range(len(rows[0].cells)), (row.cells for row in rows[1:]))
+    return figures.may_be_row(rows[0].cells) and any(_resembles(*each) for each in _columns_of(rows))
+
+
+def _reject_spaced_table(lines: list[str], options: CsvOptions) -> None:
+    """Raise `InputError` if spaces split the only column into names above numbers."""
+    first = (options.skip_lines or 0) + 1
+    sample = [line.strip() + "\n" for line in lines[first - 1 : first + _SAMPLE_ROWS]]
+    reader = cell_reader(sample, " ", options.quoting, has_spaces=True)
+    rows = [_Row(first + reader.line_num - 1, cells) for cells in reader if not is_blank(cells)]
+    ((width, count),) = Counter(len(row.cells) for row in rows).most_common(1) or [(0, 0)]
+    table = [row for row in rows if len(row.cells) == width]
+    is_regular = count == len(rows) or count > max(2, len(rows) / 2)
+    if width > 1 and is_regular and _labels(table[0], table[1:]):
+        raise InputError(
+            f"line {table[0].line} and the rows below it are one column, or {width} that spaces separate",
+            hint="If single spaces separate the cells, pass --separator ' '. Convert aligned columns to CSV first. "
+            "If the file has one column, pass --separator ','.",
+        )
+
+
+def _columns_of(rows: list[_Row]) -> list[tuple[str, list[str]]]:
+    """Return each name of the first row, with the cells below it that are not empty."""
+    header, *data = rows
+    others = [row.cells for row in data if row.cells != header.cells]
+    return [
+        (name.strip(), [cell for cells in others if (cell := "".join(cells[index : index + 1]).strip())])
+        for index, name in enumerate(header.cells)
+    ]
+
+
+def _has_proven_header(rows: list[_Row]) -> bool:
+    return bool(_labels(rows[0], rows[1:])) or any(_names_values(*each) for each in _columns_of(rows))
+
+
 def _names_values(name: str, cells: list[str]) -> bool:
     """Return whether a plain word stands above numbers, dates or ids."""
-    values = [cell for cell in cells if not _MISSING.fullmatch(cell)]
-    return bool(values) and not (_CODED.search(name) or _MISSING.fullmatch(name)) and all(map(_CODED.search, values))
+    values = [cell for cell in cells if not MISSING.fullmatch(cell)]
+    return bool(values) and not (_CODED.search(name) or MISSING.fullmatch(name)) and all(map(_CODED.search, values))
 
 
 def _resembles(name: str, cells: list[str]) -> bool:

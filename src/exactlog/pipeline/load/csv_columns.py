@@ -11,6 +11,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from pyarrow import csv
 
+from exactlog.core.text.csv_doubts import FIGURE, MISSING, FigureColumns, is_blank
 from exactlog.core.text.csv_layout import CsvLayout
 from exactlog.core.text.csv_rows import CsvReader, is_ordinary
 from exactlog.core.text.decoding import TextDecoder
@@ -31,16 +32,13 @@ class CsvChunk(NamedTuple):
 class CsvColumns:
     """One pass over a file. Iterating raises `InputError`."""
 
-    def __init__(self, stream: BinaryIO, options: InputOptions, *, say: Callable[[str], None] = lambda _: None) -> None:
+    def __init__(
+        self, stream: BinaryIO, options: InputOptions, *, name: str = "", say: Callable[[str], None] = lambda _: None
+    ) -> None:
         self._stream = stream
         self._decoder = TextDecoder(options.encoding)
-        self._reader = CsvReader(options, note=say, offer=self._take)
+        self.reader = CsvReader(options, name=name, note=say, offer=self._take)
         self._taken: list[CsvChunk] = []
-
-    @property
-    def layout(self) -> CsvLayout | None:
-        """The separator and the columns, once they are known."""
-        return self._reader.layout
 
     def __iter__(self) -> Iterator[CsvChunk]:
         self._stream.seek(0)
@@ -48,7 +46,7 @@ class CsvColumns:
         while not is_last:
             content = self._stream.read(CHUNK_BYTES)
             is_last = not content
-            if rows := self._reader.feed(self._decoder.feed(content, is_last=is_last), is_last=is_last):
+            if rows := self.reader.feed(self._decoder.feed(content, is_last=is_last), is_last=is_last):
                 columns = {name: pa.array([row[name] for _, row in rows], pa.string()) for name in rows[0][1]}
                 yield CsvChunk([line for line, _ in rows], columns)
             elif self._taken:
@@ -61,8 +59,10 @@ class CsvColumns:
         if lines.start == layout.first_line and layout.has_header:
             table = table.slice(1)
             lines = lines[1:]
-        if not lines or _has_odd_row(table, layout):
+        figures = self.reader.figures
+        if not lines or _has_odd_row(table, layout) or (0 in figures.watched and _ends_with_lone_cell(table)):
             return False
+        _record_figures(table, figures)
         columns = (column.combine_chunks() for column in table.columns)
         self._taken.append(CsvChunk(lines, dict(zip(layout.columns, columns, strict=True))))
         return True
@@ -91,6 +91,20 @@ def _split(text: str, layout: CsvLayout) -> pa.Table | None:
         )
     except pa.ArrowInvalid:  # A row has another number of cells.
         return None
+
+
+def _ends_with_lone_cell(table: pa.Table) -> bool:
+    first, *others = (column[-1].as_py() for column in table.columns)
+    return is_blank(others) and not FIGURE.fullmatch(first)
+
+
+def _record_figures(table: pa.Table, figures: FigureColumns) -> None:
+    for index in tuple(figures.watched):
+        cells = table.column(index).combine_chunks()
+        others = cells.filter(pc.invert(pc.ascii_is_decimal(cells)))  # which is much faster than a pattern
+        others = others.filter(pc.invert(pc.match_substring_regex(others, f"^(?:{FIGURE.pattern})$")))
+        has_text = not all(MISSING.fullmatch(each.as_py()) for each in pc.unique(others))
+        figures.record(index, has_figure=len(others) < len(cells), has_gap=len(others) > 0, has_text=has_text)
 
 
 def _has_odd_row(table: pa.Table, layout: CsvLayout) -> bool:

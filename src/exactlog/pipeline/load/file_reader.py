@@ -1,7 +1,7 @@
 """Reads one file of a load as Arrow batches of records. Text is read as `produce` reads it."""
 
 import os
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import compress, islice
 from typing import BinaryIO, Final, Protocol, TypeVar
@@ -158,13 +158,17 @@ class LoadedFile:
 
     Attributes:
         columns: the names of a CSV file's columns, once its rows have been read.
+        left_out: the first of its lines that an option has left out, of `left_out_count`.
     """
 
     def __init__(
         self, stream: BinaryIO, source: SourceFile, options: FileOptions, *, say: Callable[[str], None]
     ) -> None:
         self.columns: tuple[str, ...] = ()
+        self.left_out: Sequence[int] = ()
+        self.left_out_count = 0
         self._stream = stream
+        self._plain_name = source.name
         self._name = source.location.url
         self._folder_columns = source.folder_columns
         self._options = options
@@ -248,15 +252,15 @@ class LoadedFile:
 
     def _observe(self, text: InputOptions) -> str | None:
         """Pass the rows to the types, and return the field separator."""
-        chunks = CsvColumns(self._stream, text)
+        chunks = CsvColumns(self._stream, text, name=self._plain_name)
         for lines, columns in chunks:
             self._types.observe(lines, columns)
             if not self._types.is_typed:  # The first rows are enough for the advice.
                 break
-        if chunks.layout is None:
+        if (layout := chunks.reader.layout) is None:
             return None
-        self.columns = chunks.layout.columns
-        return chunks.layout.separator
+        self.columns = layout.columns
+        return layout.separator
 
     def _text_rows(self, text: InputOptions, progress: Progress) -> Iterator[pa.RecordBatch]:
         options = self._options
@@ -281,10 +285,12 @@ class LoadedFile:
             progress.update(count, done=self._stream.tell())
 
     def _csv_rows(self, text: InputOptions, converter: RecordOptions) -> Iterator[pa.RecordBatch]:
-        for lines, columns in CsvColumns(self._stream, text, say=self._say):
+        chunks = CsvColumns(self._stream, text, name=self._plain_name, say=self._say)
+        for lines, columns in chunks:
             for part in self._parts(len(lines), repeated_bytes=len(msgspec.json.encode(list(columns)))):
                 chunk = CsvChunk(lines[part], {name: cells[part] for name, cells in columns.items()})
                 yield self._csv_batch(chunk, converter)
+        self.left_out, self.left_out_count = chunks.reader.left_out, chunks.reader.left_out_count
 
     def _csv_batch(self, chunk: CsvChunk, converter: RecordOptions) -> pa.RecordBatch:
         lines, columns = chunk

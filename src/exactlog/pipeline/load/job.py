@@ -92,6 +92,7 @@ def load_files(
         quoting: how a CSV cell escapes a quote: `double`, `backslash` or `none`. None means `double`, with an error if
             another would fit too.
         doubtful_rows: whether to `skip` or `keep` a CSV row like totals, units or a note. None rejects its file.
+            `force-skip` also leaves out such a row, or a line of `skip_lines` or `skip_footer`, that may be data.
         allow_short_rows: whether a CSV row may omit its last cells, which are then empty.
         allow_duplicate_columns: whether a CSV header may repeat a name. The second `name` then becomes `name_2`.
         new: whether to load a file although other contents were loaded from its address before. If `sources` is one
@@ -172,11 +173,13 @@ def load_in_tasks(tasks: Tasks, files: Sequence[FileLoad], *, say: Callable[[str
         for line in result.warnings:
             _log.warning("%s", line)
     if failures:
-        raise first_failure(failures, loaded_count=len(outcomes))
+        raise first_failure(failures, files, loaded_count=len(outcomes))
     return outcomes
 
 
-def first_failure(failures: Mapping[str, ExactlogError], *, loaded_count: int) -> ExactlogError:
+def first_failure(
+    failures: Mapping[str, ExactlogError], files: Sequence[FileLoad], *, loaded_count: int
+) -> ExactlogError:
     """Return the error of the first failed file, and log those of the others."""
     first, *others = sorted(failures)
     for name in others:
@@ -184,7 +187,8 @@ def first_failure(failures: Mapping[str, ExactlogError], *, loaded_count: int) -
     error = failures[first]
     error.args = (f"{first}: {error}",)
     counts = f"{len(failures)} file(s) failed. The other {loaded_count} are loaded, and a repeated load skips them."
-    error.hint = f"{error.hint} {counts}".strip()
+    own = next(file for file in files if file.source.name == first).own_hint(error)
+    error.hint = f"{error.hint} {counts} {own}".strip()
     return error
 
 

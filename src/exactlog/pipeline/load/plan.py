@@ -1,5 +1,6 @@
 """Plans a load, and loads one of its files. The command's own process and Spark's tasks both do it this way."""
 
+import shlex
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from pathlib import PurePosixPath
@@ -9,6 +10,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from exactlog.core.codec.compression import Compression
+from exactlog.core.model.errors import ExactlogError
 from exactlog.core.text.decoding import InputError
 from exactlog.inputs.options import checked_input
 from exactlog.inputs.reader import InputFormat, InputOptions
@@ -29,11 +31,12 @@ SUFFIXES: Final = {
     ".ndjson": "jsonl",
     ".parquet": "parquet",
 }
+_LEFT_OUT_LINES_MAX: Final = 100
 _DECODE_LATER: Final = "Pass that option to pipeline sql or export, with --schema."
 
 
 class LoadOptions(Struct, frozen=True, kw_only=True):
-    """The options of a load. `load_files` documents them."""
+    """The options of a load. `load_files` documents them. `command` is the command line without its arguments."""
 
     connection: Connection
     topic: str
@@ -50,6 +53,7 @@ class LoadOptions(Struct, frozen=True, kw_only=True):
     is_moved: bool = False
     compression: Compression = Compression.NONE
     transaction_timeout_ms: int | None = None
+    command: str | None = None
 
 
 class FileOutcome(Struct, frozen=True):
@@ -60,6 +64,8 @@ class FileOutcome(Struct, frozen=True):
     has_text_numbers: bool = False
     advice: Sequence[str] = ()
     columns: Sequence[str] = ()
+    left_out: Sequence[str] = ()
+    left_out_count: int = 0
 
 
 class FileLoad(Struct, frozen=True):
@@ -115,7 +121,24 @@ class FileLoad(Struct, frozen=True):
         is_typed = options.infers_numbers or options.infers_types or options.value_format.has_comma or options.avro
         has_text_numbers = is_csv and not is_typed and report.records > 0
         return FileOutcome(
-            report.records, has_text_numbers=has_text_numbers, advice=opened.advice(), columns=opened.columns
+            report.records,
+            has_text_numbers=has_text_numbers,
+            advice=opened.advice(),
+            columns=opened.columns,
+            left_out=[f"{name}:{line}" for line in opened.left_out],
+            left_out_count=opened.left_out_count,
+        )
+
+    def own_hint(self, error: ExactlogError) -> str:
+        """Say how to follow an error's hint for this file alone, because an option applies to every file of a load."""
+        if self.is_alone or not isinstance(error, InputError) or "--" not in error.hint:
+            return ""
+        address, options = self.source.address_alone, self.options
+        if options.command is None:
+            return f"Change the options in a call for only {address!r}, and then repeat this load unchanged."
+        return (
+            "Change the flags only for this file, and then repeat this load unchanged. The command for the file is: "
+            f"{options.command} {shlex.join([address, options.topic])}"
         )
 
 
@@ -172,7 +195,16 @@ def summarize(topic: str, outcomes: Sequence[FileOutcome], *, say: Callable[[str
     skipped = sum(outcome.is_skipped for outcome in outcomes)
     is_skipped = 0 < skipped == len(outcomes)
     columns = tuple(dict.fromkeys(name for outcome in outcomes for name in outcome.columns))
-    return LoadReport(topic, records, is_skipped, files=len(outcomes), skipped_files=skipped, columns=columns)
+    return LoadReport(
+        topic,
+        records,
+        is_skipped,
+        files=len(outcomes),
+        skipped_files=skipped,
+        columns=columns,
+        left_out=tuple(line for outcome in outcomes for line in outcome.left_out)[:_LEFT_OUT_LINES_MAX],
+        left_out_count=sum(outcome.left_out_count for outcome in outcomes),
+    )
 
 
 def _options_for(file_format: str, formats: Sequence[str], options: LoadOptions) -> LoadOptions:

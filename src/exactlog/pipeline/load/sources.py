@@ -1,5 +1,6 @@
 """Finds the files of a load in directories, patterns and buckets, and opens each as a local file."""
 
+import glob
 import gzip
 import logging
 import os
@@ -67,6 +68,15 @@ class SourceFile(Struct, frozen=True):
             address = str(folder.resolve() / last)
             former = [_without_gz(str(each / last)) for each in _paths_through_links(folder)]
         return FileIdentity(_without_gz(address), self.name, folders, aliases, shared, former)
+
+    @property
+    def address_alone(self) -> str:
+        """An address of only this file. It is a pattern if that keeps the columns of the file's directories."""
+        if not self.folder_columns:
+            return self.location.url
+        root, *below = self.location.url.rsplit("/", self.name.count("/") + 1)
+        path = "/".join(below)
+        return f"{root}/[{path[0]}]{glob.escape(path[1:])}"
 
     @property
     def folder_columns(self) -> dict[str, str | None]:

@@ -2,6 +2,8 @@
 
 import pytest
 
+from exactlog.core.text.csv_layout import CsvOptions
+from exactlog.core.text.csv_rows import CsvReader
 from exactlog.core.text.decoding import InputError
 from tests.unit.core.text.test_readers import csv_reader, feed
 
@@ -156,8 +158,150 @@ def test_row_that_does_not_fit_never_selects_another_separator(header):
         ("x|y\nz|w\n", {"columns": ("a",)}, [["x|y"], ["z|w"]]),
         ("a\nx\n", {"columns": ("a",)}, [["x"]]),
         ("old,names\nx, y\n", {"columns": ("a", "b"), "skip_lines": 1}, [["x", "y"]]),
-        ("a,b\nx,y\n", {"skip_footer": 5}, []),
+        ("a,b\nx,y\n", {"skip_footer": 5, "doubtful_rows": "force-skip"}, []),
+        ("a,b\n", {"skip_footer": 5}, []),
     ],
 )
 def test_stated_columns_and_footer_decide_the_table(text, options, rows):
     assert cells(text, **options) == rows
+
+
+ORDERS = "id,item,price\n1,tea,4.50\n2,cup,9\n"
+TWO_ORDERS = [["1", "tea", "4.50"], ["2", "cup", "9"]]
+PRICES = "item,note,price\ntea,hot,4.50\ncup,red,9\n"
+CONTACTS = "name,city,mail\nAnn Lee,Oslo,none\n"
+
+
+@pytest.mark.parametrize("size", [1, None])
+@pytest.mark.parametrize(
+    ("text", "options", "line"),
+    [
+        (ORDERS + "3,pot,12\n", {"skip_footer": 1}, 4),
+        (ORDERS + "3,pot,12\n", {"skip_footer": 1, "doubtful_rows": "skip"}, 4),
+        (ORDERS + "3,pot,12\nExported by the shop\n", {"skip_footer": 2}, 4),
+        (ORDERS + "3,pot,\n", {"skip_footer": 1}, 4),
+        (ORDERS + "3a,pot,NA\n", {"skip_footer": 1}, 4),
+        (ORDERS + "3,pot\n", {"skip_footer": 1, "allows_short_rows": True}, 4),
+        (ORDERS, {"skip_footer": 2}, 2),
+        (ORDERS, {"skip_footer": 3}, 2),
+        (PRICES + "Summe,,13.50\n", {"skip_footer": 1}, 4),
+        (PRICES + "Total,Paris,13.50\n", {"skip_footer": 1}, 4),
+        ("item,n\ntea,\ncup,2\npot,\n", {"skip_footer": 1}, 4),
+        (CONTACTS + "Bob Smith,,\n", {"skip_footer": 1}, 3),
+        ("name\nAnn\nBob\n", {"skip_footer": 1}, 3),
+        (ORDERS, {"skip_lines": 1}, 2),
+        (ORDERS, {"skip_lines": 2}, 3),
+        (ORDERS, {"skip_lines": 9}, 3),
+        (CONTACTS + "Bob,Rome,none\n", {"skip_lines": 1}, 2),
+        ("1,tea\n2,cup\n3,pot\n", {"skip_lines": 1, "columns": ("id", "item")}, 1),
+        ("firm,city,sales\nTotal,Paris,5\nShell,London,7\n", {"doubtful_rows": "skip"}, 2),
+        ("house,note\n12,x\n12a,\n", {"doubtful_rows": "skip"}, 3),
+    ],
+)
+def test_flag_leaves_out_a_line_that_may_be_a_row_only_by_force(text, options, line, size):
+    with pytest.raises(InputError, match=f"line {line}[, ]") as caught:
+        cells(text, size, **options)
+
+    assert "--doubtful-rows force-skip" in caught.value.hint
+    reader = csv_reader(**options | {"doubtful_rows": "force-skip"})
+    assert line not in [number for number, _ in feed(reader, text, size)]
+
+
+@pytest.mark.parametrize("size", [1, None])
+@pytest.mark.parametrize(
+    ("text", "options", "count", "left_out"),
+    [
+        (ORDERS + "Exported by the shop\n\nAll prices in EUR\n", {"skip_footer": 3}, 2, [4, 6]),
+        (ORDERS + "Summe,,13.50\n", {"skip_footer": 1}, 2, [4]),
+        (ORDERS + ",,13.50\n", {"skip_footer": 1}, 2, [4]),
+        (ORDERS + "2,,\n", {"skip_footer": 1}, 2, [4]),
+        (PRICES + "Total,,13.50\n", {"skip_footer": 1}, 2, [4]),
+        (PRICES + "Exported by the shop,,\n", {"skip_footer": 1}, 2, [4]),
+        (CONTACTS + "\nExported by the shop,,\n", {"skip_footer": 1}, 1, [4]),
+        ("name\nAnn\nSource: us\n", {"skip_footer": 1}, 1, [3]),
+        ("Orders\n" + ORDERS, {"skip_lines": 1}, 2, [1]),
+        ("a,b,c\n" + ORDERS, {"skip_lines": 1}, 2, [1]),
+        (",GDP,GDP\nland,2024,2025\nno,5,7\n", {"skip_lines": 1}, 1, [1]),
+        (ORDERS, {"skip_lines": 1, "columns": ("a", "b", "c")}, 2, [1]),
+        ("No orders today\n", {"skip_lines": 1}, 0, []),
+        (ORDERS + "Total,EUR,13.50\nExported on 5 January,,\nDraft,,\n", {"doubtful_rows": "skip"}, 2, [4, 5, 6]),
+    ],
+)
+def test_flag_leaves_out_and_names_the_lines_that_differ_from_the_rows(text, options, count, left_out, size):
+    notes = []
+    reader = csv_reader(notes.append, **options)
+
+    assert len(feed(reader, text, size)) == count
+    assert reader.left_out == left_out
+    assert all(f"left out line {line}: " in note for line, note in zip(left_out, notes, strict=True))
+
+
+@pytest.mark.parametrize("row", ["Ann,12a,", ",12a,", "Ann,unknown,", "2025-01-01,ERR,FAIL", ",<0.5,<0.1"])
+def test_first_row_that_may_be_units_or_data_is_not_skipped(row):
+    text = f"a,b,c\n{row}\nBo,1,2\n"
+
+    with pytest.raises(InputError, match="line 2 looks like units or a second header, but may be data"):
+        cells(text, doubtful_rows="skip")
+
+    assert cells(text, doubtful_rows="keep") == [row.split(","), ["Bo", "1", "2"]]
+    assert cells(text, doubtful_rows="force-skip") == [["Bo", "1", "2"]]
+
+
+@pytest.mark.parametrize("row", [",W/m2,1/s", "name,W/m2,degC", "-,%,"])
+def test_first_row_of_clear_units_is_skipped(row):
+    assert cells(f"a,b,c\n{row}\nBo,1,2\n", doubtful_rows="skip") == [["Bo", "1", "2"]]
+
+
+def test_lines_beyond_the_limit_are_counted_but_not_named():
+    notes = []
+    reader = csv_reader(notes.append, doubtful_rows="skip")
+
+    assert len(feed(reader, "item,n\n" + "tea,1\nSubtotal,1\n" * 25)) == 25
+    assert (len(reader.left_out), reader.left_out_count, notes[-1]) == (20, 25, "5 more line(s) were left out")
+
+
+@pytest.mark.parametrize("size", [1, None])
+@pytest.mark.parametrize("notes", ["Exported on 5 January,,\n", "Draft,,\nUnchecked,,\n\n"])
+def test_lone_text_below_a_column_of_numbers_is_doubtful_at_the_end(notes, size):
+    with pytest.raises(InputError, match="line 4 looks like a note"):
+        cells(ORDERS + notes, size)
+
+    assert cells(ORDERS + notes, size, doubtful_rows="skip") == TWO_ORDERS
+    assert cells(ORDERS + notes, size, doubtful_rows="keep")[2] == [notes.partition(",")[0], "", ""]
+
+
+@pytest.mark.parametrize("size", [1, None])
+@pytest.mark.parametrize(
+    ("text", "firsts"),
+    [
+        (CONTACTS + "Bob Smith,,\n", ["Ann Lee", "Bob Smith"]),
+        (ORDERS + "3,,\n", ["1", "2", "3"]),
+        (ORDERS + "gift,,\n3,pot,1\n", ["1", "2", "gift", "3"]),
+        (ORDERS + "A7,pot,1\ngift,,\n", ["1", "2", "A7", "gift"]),
+        ("full name\nAnn Lee\nBob Smith\n", ["Ann Lee", "Bob Smith"]),
+        ("street\nMain 12\nHigh 7\n", ["Main 12", "High 7"]),
+        ("film title\nRocky 2\nThe Big Sleep\nUp\n", ["Rocky 2", "The Big Sleep", "Up"]),
+    ],
+)
+def test_rows_with_lone_or_spaced_text_stay_in_their_order(text, firsts, size):
+    assert [row[0] for row in cells(text, size)] == firsts
+
+
+@pytest.mark.parametrize("size", [1, None])
+def test_table_that_spaces_separate_needs_one_of_the_two_flags_that_its_error_names(size):
+    text = 'id item price\n1 tea 4.50\n2 "tea cup" 9\n'
+
+    with pytest.raises(InputError, match="one column, or 3 that spaces separate") as caught:
+        cells(text, size)
+
+    assert "--separator ' '" in caught.value.hint
+    assert "--separator ','" in caught.value.hint
+    assert cells(text, size, separator=" ") == [["1", "tea", "4.50"], ["2", "tea cup", "9"]]
+    assert cells(text, size, separator=",") == [["1 tea 4.50"], ['2 "tea cup" 9']]
+
+
+@pytest.mark.parametrize(
+    ("text", "rows"), [("at\tx, y\nnorth\t4, 8\n", [["north", "4, 8"]]), ("at,x\nnorth,4\n", [["north", "4"]])]
+)
+def test_tsv_is_split_at_tabs_only_if_they_fit(text, rows):
+    assert [list(row.values()) for _, row in feed(CsvReader(CsvOptions(), name="A.TSV"), text)] == rows

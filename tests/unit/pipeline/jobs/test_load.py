@@ -3,6 +3,7 @@
 import gzip
 import json
 import os
+import shlex
 import shutil
 import signal
 import subprocess
@@ -22,7 +23,7 @@ from exactlog.pipeline.load.file_records import Loaded, decode_loads, encode_loa
 from exactlog.pipeline.locations import parse_location
 from exactlog.pipeline.typed.value_conventions import ValueFormat
 from exactlog.pipeline.write.batch_record import INPUTS_MAX
-from exactlog.testing import Broker
+from exactlog.testing import Broker, Security
 from tests.peers.s3_server import running_s3_server
 from tests.support.broker_fixtures import KAFKA_EXPIRY
 from tests.support.written_topics import committed_in, committed_values
@@ -489,6 +490,78 @@ def test_irregular_csv_needs_the_option_that_its_error_names(broker, topic, load
     assert main([*produce, option]) == 0
 
     assert [json.loads(stored) for _, stored in records(broker, topic)] == [value] * 2
+
+
+def write_days(folder, *endings):
+    """Write a file with two orders for each ending, and return the ids."""
+    for day, ending in enumerate(endings):
+        (file := folder / f"day={day}" / "orders [new].csv").parent.mkdir(parents=True)
+        file.write_text(f"id,item\n{day}1,tea\n{day}2,cup\n{ending}")
+    return [f"{day}{number}" for day in range(len(endings)) for number in (1, 2)]
+
+
+def test_footer_flag_for_one_file_costs_the_others_no_row(broker, topic, load, tmp_path):
+    write_days(tmp_path, "Draft\n", "")
+
+    error = load(tmp_path, "--skip-footer", "1")
+
+    assert error["message"].startswith("day=1/orders [new].csv: --skip-footer would lose line 3")
+    assert load(tmp_path)["records"] == 2
+    assert [json.loads(value)["id"] for _, value in records(broker, topic)] == ["01", "02", "11", "12"]
+
+
+def test_hint_among_several_files_is_a_command_that_keeps_the_options_and_directory_fields(
+    broker, topic, load, tmp_path, capsys
+):
+    ids = write_days(tmp_path, "", "Draft\n", "")
+
+    command = shlex.split(load(tmp_path, "--key-field", "id")["hint"].partition("The command for the file is: ")[2])
+    assert main([*command[1:], "--skip-footer", "1"]) == 0
+    report = json.loads(capsys.readouterr().out)
+
+    assert (report["files"], report["left_out"], report["left_out_count"]) == (1, ["day=1/orders [new].csv:4"], 1)
+    assert load(tmp_path, "--key-field", "id")["skipped_files"] == 2
+    stored = [(key.decode(), json.loads(value)["day"]) for key, value in records(broker, topic)]
+    assert stored == [(each, each[0]) for each in ids]
+
+
+def test_command_in_a_hint_shows_no_password(tmp_path, capsys):
+    write_days(tmp_path, "", "Draft\n")
+
+    with Broker(security=Security(users={"ann": "open & sesame"})) as secured:
+        login = [word for name, value in secured.client_config("ann").items() for word in ("-X", f"{name}={value}")]
+        main([*login, "pipeline", "load", str(tmp_path), "orders"])
+
+    hint = capsys.readouterr().err
+    assert "sasl.password=***" in hint
+    assert "sesame" not in hint
+
+
+@pytest.mark.parametrize(
+    ("ending", "options", "message"),
+    [
+        ("Exported today,\n", (), "line 60002 looks like a note"),
+        ("7,tea\n", ("--skip-footer=1",), "--skip-footer would lose line 60002"),
+    ],
+)
+def test_end_of_a_file_of_several_chunks_is_compared_with_its_columns(load, tmp_path, *, ending, options, message):
+    (file := tmp_path / "a.csv").write_text("id,item\n" + "1.5,green tea\n" * 60_000 + ending)
+    assert message in load(file, *options)["message"]
+
+    file.write_text("id,item\n" + "1.5,green tea\n" * 30_000 + "A7,cup\n" + "1.5,green tea\n" * 30_000 + "gift,\n")
+    assert load(file)["records"] == 60_002
+
+
+@pytest.mark.parametrize("name", ["a.tsv", "a.tsv.gz"])
+def test_tsv_whose_values_have_commas_needs_no_flag(broker, topic, load, tmp_path, name):
+    content = b"site\tx, y\nnorth\t4, 8\n"
+    (tmp_path / "plain.tsv").write_bytes(content)
+    (tmp_path / name).write_bytes(gzip.compress(content) if name.endswith("gz") else content)
+
+    load(tmp_path / name)
+    main(["-b", broker.bootstrap_servers, "produce", topic, "--format=csv", f"--file={tmp_path / 'plain.tsv'}"])
+
+    assert [json.loads(value) for _, value in records(broker, topic)] == [{"site": "north", "x, y": "4, 8"}] * 2
 
 
 def test_full_record_keeps_the_contents_and_drops_the_oldest_addresses():

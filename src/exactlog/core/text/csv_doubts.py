@@ -1,0 +1,117 @@
+"""Tells the rows of a CSV table from the lines around it: totals, notes and units.
+
+A flag applies to every file of a load, although its user has looked at only one. So a flag leaves a line out only if
+the line differs from the rows. The evidence is in the *figure columns*, which hold only numbers and dates: a row has a
+figure there, and a note or a label does not. `--doubtful-rows force-skip` overrides that check.
+"""
+
+import re
+from collections.abc import Iterable, Sequence
+from typing import Final, NamedTuple
+
+FIGURE: Final = re.compile(r" *[-+(]?[$€£]?\.?[0-9][-+0-9.,:/' TZeE]*[%)$€£]? *")
+"""A number, a date or a time. Arrow matches it too, so it must be valid in RE2."""
+MISSING: Final = re.compile(r"\s*(|[-.?*]+|#?n/?a|nan|null|none|\\n|-?inf)\s*", re.IGNORECASE)
+FORCE_SKIP: Final = "--doubtful-rows force-skip"
+
+_TOTAL: Final = re.compile(r"\s*(grand |sub)?totals?:?\s*", re.IGNORECASE)
+_NOTE: Final = re.compile(r"\s*(note|source)s?:", re.IGNORECASE)
+KEYWORD: Final = re.compile(f"{_TOTAL.pattern}$|{_NOTE.pattern}", re.IGNORECASE)
+_PHRASE: Final = re.compile(r"[^\W\d_]\S?\s+\S")
+_DIGIT: Final = re.compile(r"[0-9]")
+_NEAR_FIGURE: Final = re.compile(r"\s*(?!1/[^\W\d])[^\w\s]*[0-9]\S*\s*")
+"""A value such as `12a` or `<0.5`, but not the unit `1/s`."""
+
+
+class Doubt(NamedTuple):
+    """What a row looks like. If that is not clear, the row may as well be data, and `skip` does not leave it out."""
+
+    kind: str
+    is_clear: bool = True
+
+
+class FigureColumns:
+    """Finds the figure columns among some columns, in the rows so far.
+
+    Attributes:
+        watched: the columns that have had no text.
+    """
+
+    def __init__(self, columns: Iterable[int], rows: Iterable[Sequence[str]] = ()) -> None:
+        self.watched = set(columns)
+        self._with_figures: set[int] = set()
+        self._with_gaps: set[int] = set()
+        for cells in rows:
+            self.observe(cells)
+
+    def __contains__(self, column: int) -> bool:
+        return column in self.watched and column in self._with_figures
+
+    def repeats(self, cells: Sequence[str]) -> bool:
+        """Return whether a row has a figure in each watched column, as an earlier one had. It needs no `observe`."""
+        for column in self.watched:
+            if column not in self._with_figures or not FIGURE.fullmatch(cells[column]):
+                return False
+        return True
+
+    def observe(self, cells: Sequence[str]) -> None:
+        for column in tuple(self.watched):
+            cell = cells[column] if column < len(cells) else ""
+            if FIGURE.fullmatch(cell):
+                self._with_figures.add(column)
+            else:
+                self.record(column, has_figure=False, has_gap=True, has_text=not MISSING.fullmatch(cell))
+
+    def record(self, column: int, *, has_figure: bool, has_gap: bool, has_text: bool) -> None:
+        """Take the summary of a column in several rows."""
+        if has_figure:
+            self._with_figures.add(column)
+        if has_gap:
+            self._with_gaps.add(column)
+        if has_text:
+            self.watched.discard(column)
+
+    def may_be_row(self, cells: Sequence[str]) -> bool:
+        """Return whether a line of the table's width could be one of its rows. All columns must be watched."""
+        columns = [column for column in range(len(cells)) if column in self]
+        if any(_is_text(cells[column]) and not _NEAR_FIGURE.fullmatch(cells[column]) for column in columns):
+            return False
+        has_id = 0 in self and bool(cells[0].strip()) and not is_blank(cells[1:])
+        return has_id or all(cells[column].strip() for column in columns if column not in self._with_gaps)
+
+
+def is_blank(cells: Sequence[str]) -> bool:
+    return not "".join(cells).strip()
+
+
+def labelled_doubt(cells: Sequence[str], figures: FigureColumns, *, is_set_apart: bool) -> Doubt | None:
+    """Recognize a total, or a note that a spreadsheet has padded to the table's width.
+
+    A row of data can have only its first cell too, so such a note must follow a blank row or begin with a label.
+    """
+    if len(cells) > 1 and is_blank(cells[1:]):
+        return Doubt("a note") if _NOTE.match(cells[0]) or (is_set_apart and _PHRASE.search(cells[0])) else None
+    if _TOTAL.fullmatch(cells[0]) and any(map(_DIGIT.search, cells)):  # Total is also the name of a company.
+        return Doubt("a total", is_clear=0 in figures or not any(map(_is_text, cells[1:])))
+    return None
+
+
+def closing_doubt(cells: Sequence[str], figures: FigureColumns) -> Doubt | None:
+    """Recognize lone text below a column of figures. It is a note only if no row follows."""
+    if 0 in figures and _is_text(cells[0]) and is_blank(cells[1:]):
+        return Doubt("a note", is_clear=not _NEAR_FIGURE.fullmatch(cells[0]))
+    return None
+
+
+def units_doubt(cells: Sequence[str], data: Sequence[Sequence[str]]) -> Doubt:
+    """Judge a first row that has words above numbers. One word beside a name can be an odd value."""
+    figures = FigureColumns(range(len(cells)), data)
+    words = {column: cell.strip() for column, cell in enumerate(cells) if not MISSING.fullmatch(cell)}
+    units = {word for column, word in words.items() if column in figures}
+    has_value = any(FIGURE.fullmatch(word) or _NEAR_FIGURE.fullmatch(word) for word in words.values())
+    is_clear = not has_value and (len(units) > 1 or all(column in figures for column in words))
+    return Doubt("units or a second header", is_clear)
+
+
+def _is_text(cell: str) -> bool:
+    return not (FIGURE.fullmatch(cell) or MISSING.fullmatch(cell))
