@@ -264,9 +264,9 @@ def test_segment_with_a_future_timestamp_is_kept_for_its_newest_record(machine, 
         write(broker, "orders", b"ahead", timestamp_ms=machine.now_ms())
         machine.error_ms = 0
         machine.run_for(HOUR_MS)
-        machine.run_for(6 * DAY_MS)
+        machine.run_for(3 * DAY_MS)
         write(broker, "orders", b"recent", timestamp_ms=machine.now_ms())
-        machine.run_for(2 * DAY_MS)
+        machine.run_for(5 * DAY_MS)
         assert stored(broker) == [b"ahead", b"recent"]
         machine.run_for(8 * DAY_MS)
         assert stored(broker) == []

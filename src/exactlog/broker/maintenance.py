@@ -18,6 +18,7 @@ from exactlog.concurrency.held_tasks import start_task
 from exactlog.core.deltalog.timestamps import parse_timestamp
 from exactlog.core.deltalog.version_cleanup import PACK_VERSIONS
 from exactlog.core.deltalog.wrong_times import is_ahead
+from exactlog.core.log.retention import UNLIMITED, Retention, configured_retention
 from exactlog.core.model.cluster_formats import ClusterFormat
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import DeltaVersion
@@ -27,12 +28,8 @@ from exactlog.storage.maintenance.vacuum import VacuumReport, expire_obsolete
 from exactlog.storage.member_advice import correct_advice
 from exactlog.storage.partition.lifetime import Lifetime
 from exactlog.storage.partition.partition_log import PartitionLog
-from exactlog.storage.partition.retention import Retention
 
 _logger = logging.getLogger(__name__)
-
-DELETE = "delete"
-"""The `cleanup.policy` value that enables retention."""
 
 
 class TopicMaintenance:
@@ -192,14 +189,5 @@ class TopicMaintenance:
 
 def retention_of(topic: Topic) -> Retention | None:
     """Return a topic's retention, or None if it has none. Coordinators clean up their own topics."""
-    config = topic.config
-    if (
-        topic.is_internal
-        or DELETE not in config.cleanup_policy
-        or (config.retention_ms < 0 and config.retention_bytes < 0)
-    ):
-        return None
-    return Retention(
-        ms=config.retention_ms if config.retention_ms >= 0 else None,
-        bytes_max=config.retention_bytes if config.retention_bytes >= 0 else None,
-    )
+    retention = configured_retention(topic.config)
+    return None if topic.is_internal or retention == UNLIMITED else retention

@@ -25,6 +25,7 @@ from exactlog.core.deltalog.log_path import (
 from exactlog.core.deltalog.table_state import TableState
 from exactlog.core.deltalog.timestamps import format_timestamp, parse_timestamp
 from exactlog.core.deltalog.version_cleanup import PACK_VERSIONS
+from exactlog.core.log.retention import segment_limits
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import LeaderEpoch, TimestampMs, TopicPartition
@@ -296,13 +297,15 @@ class PartitionStore:
         )
 
     def _log_settings(self, config: TopicConfig) -> LogSettings:
+        limits = segment_limits(config)
         return LogSettings(
             node_id=self._settings.node_id,
             leader_epoch=self._settings.leader_epoch,
             flush_mode=self._settings.flush_mode,
             is_journaled=self._settings.is_journaled,
-            segment_bytes=config.segment_bytes,
-            segment_ms=config.segment_ms,
+            segment_bytes=limits.bytes_max,
+            segment_ms=limits.span_ms,
+            followed_retention=limits.retention,
             checkpoint_interval=self._settings.checkpoint_interval,
             checkpoint_min_interval_ms=self._settings.checkpoint_min_interval_ms,
             versions_keep=self._settings.versions_keep,

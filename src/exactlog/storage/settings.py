@@ -7,6 +7,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from exactlog.core.deltalog.commit_format import TableMetadata
+from exactlog.core.log.retention import UNLIMITED, Retention
 from exactlog.core.model.limits import INDEX_INTERVAL_BYTES, SEGMENT_BYTES_MAX
 
 
@@ -32,6 +33,8 @@ class LogSettings(Struct, frozen=True):
     segment_bytes: int = SEGMENT_BYTES_MAX
     segment_ms: int = 2**63 - 1
     """A segment rolls when a batch's timestamp is more than this much later than that of its first batch."""
+    followed_retention: Retention = UNLIMITED
+    """The parts of the topic's retention that limit its segments, because the user has not set those limits."""
     checkpoint_interval: int = 10
     """A checkpoint is due every this many versions."""
     checkpoint_min_interval_ms: int = 1000

@@ -191,7 +191,7 @@ class TopicConfig(Struct, metaclass=SettingsMeta, frozen=True, kw_only=True):
     )
     segment_bytes: int = setting(
         limits.SEGMENT_BYTES_MAX,
-        "Start a new segment at this size.",
+        "Start a new segment at this size. If unset, at most half of retention.bytes, but at least 16 KiB.",
         Between(SEGMENT_BYTES_LEAST),
         aliases=("internal.segment.bytes",),
         broker_key="segment.bytes",
@@ -203,7 +203,8 @@ class TopicConfig(Struct, metaclass=SettingsMeta, frozen=True, kw_only=True):
     segment_jitter_ms: Long = setting(0, "The maximum random time subtracted from segment.ms.", Between(0), acts=False)
     segment_ms: Long = setting(
         7 * DAY_MS,
-        "Start a new segment when a batch is this much newer than the segment's first batch.",
+        "Start a new segment when a batch is this much newer than the segment's first batch. If unset, at most half of "
+        "retention.ms, but at least an hour.",
         Between(1),
         broker_key="log.roll.ms",
     )

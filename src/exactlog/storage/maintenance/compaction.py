@@ -28,6 +28,7 @@ from exactlog.core.log.compaction import (
     last_of_producers,
 )
 from exactlog.core.log.producer_state import ProducerEntry
+from exactlog.core.log.retention import segment_limits
 from exactlog.core.model.errors import DecodeError, InvariantError
 from exactlog.core.model.ids import Offset
 from exactlog.core.model.limits import COMPACTION_KEYS_MAX
@@ -58,6 +59,7 @@ class CompactionRules(Struct, frozen=True, kw_only=True):
         delete_retention_ms: `delete.retention.ms`.
         min_lag_ms: `min.compaction.lag.ms`.
         segment_bytes: the maximum size of a merged segment.
+        span_ms: the longest time that a merged segment may cover, so that retention can still delete its records.
         keys_max: the maximum number of keys held in memory per pass.
     """
 
@@ -65,17 +67,20 @@ class CompactionRules(Struct, frozen=True, kw_only=True):
     delete_retention_ms: int
     min_lag_ms: int
     segment_bytes: int
+    span_ms: int | None = None
     keys_max: int = COMPACTION_KEYS_MAX
     written_ms: Mapping[str, int] = {}
 
     @classmethod
     def of(cls, config: TopicConfig, *, now_ms: int, keys_max: int) -> Self:
         """Take the settings from a topic's configuration."""
+        limits = segment_limits(config)
         return cls(
             now_ms=now_ms,
             delete_retention_ms=config.delete_retention_ms,
             min_lag_ms=config.min_compaction_lag_ms,
-            segment_bytes=config.segment_bytes,
+            segment_bytes=limits.bytes_max,
+            span_ms=limits.retention.span_ms,
             keys_max=keys_max,
         )
 
@@ -291,6 +296,7 @@ class Compaction(RewritePass):
             fits = group and (
                 size + piece.size <= self._rules.segment_bytes
                 and piece.source.next_offset - group[0].source.base_offset <= _RELATIVE_OFFSET_MAX
+                and self._is_within_span(group[0].source, piece.source)
             )
             if not fits:
                 if group:
@@ -300,3 +306,7 @@ class Compaction(RewritePass):
             size += piece.size_within
         if group:
             yield group
+
+    def _is_within_span(self, first: Segment, last: Segment) -> bool:
+        span_ms = self._rules.span_ms
+        return span_ms is None or last.max_timestamp - next(first.headers_from(0))[1].max_timestamp <= span_ms

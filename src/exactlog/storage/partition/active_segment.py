@@ -18,9 +18,11 @@ class ActiveSegment:
     """
 
     __slots__ = (
+        "_began_ms",
         "_end_max",
         "_first_timestamp",
         "_last_offset_max",
+        "_retention_ms",
         "_segment_ms",
         "_timestamp_max",
         "position",
@@ -32,23 +34,26 @@ class ActiveSegment:
         self.position = segment.size
         self._last_offset_max = segment.base_offset + RELATIVE_OFFSET_MAX
         self._first_timestamp: int | None = None
+        self._began_ms: int | None = None
         self.apply(settings)
 
     def apply(self, settings: LogSettings) -> None:
         """Apply new topic settings from the next batch on."""
         self._end_max = min(settings.segment_bytes, POSITION_MAX)
         self._segment_ms = settings.segment_ms
+        self._retention_ms = settings.followed_retention.ms
         self._timestamp_max: int | None = None  # The latest timestamp that fits. Computed on first use.
 
-    def begin(self, header: BatchHeader) -> None:
+    def begin(self, header: BatchHeader, now_ms: int) -> None:
         """Record the segment's first batch."""
+        self._began_ms = now_ms
         self._first_timestamp = header.max_timestamp
 
     def has_room_for(self, header: BatchHeader, size_bytes: int) -> bool:
         """Return whether a batch fits within `segment.bytes`, `segment.ms` and the index's offset range.
 
         The first batch always fits. As in Kafka, `segment.ms` compares the batch's timestamp with that of the segment's
-        first batch, not with the clock. If the first batch has no timestamp, the segment never rolls by time.
+        first batch, not with the clock. Without a first timestamp or a retention, the segment never rolls by time.
         """
         return not self.position or (
             self.position + size_bytes <= self._end_max
@@ -59,7 +64,12 @@ class ActiveSegment:
     def _find_timestamp_max(self) -> int:
         if self._first_timestamp is None:
             self._first_timestamp = self._read_first_timestamp()
-        self._timestamp_max = sys.maxsize if self._first_timestamp < 0 else self._first_timestamp + self._segment_ms
+        start_ms = self._first_timestamp
+        if self._retention_ms is not None and self._began_ms is not None:
+            # Records that arrive already expired share one segment. Otherwise a backfill of years would create a
+            # segment for each batch. The span begins where the retention does.
+            start_ms = max(start_ms, self._began_ms - self._retention_ms)
+        self._timestamp_max = sys.maxsize if start_ms < 0 else start_ms + self._segment_ms
         return self._timestamp_max
 
     def _read_first_timestamp(self) -> int:

@@ -40,6 +40,7 @@ from exactlog.core.deltalog.commit_times import TimedRange, clip_times
 from exactlog.core.deltalog.log_path import CloseMarker
 from exactlog.core.deltalog.table_state import TableState
 from exactlog.core.log.producer_state import Duplicate, Fresh, ProducerEntry, Rejected
+from exactlog.core.log.retention import Retention
 from exactlog.core.model.error_code import NO_ERROR, ErrorCode
 from exactlog.core.model.errors import InvariantError
 from exactlog.core.model.ids import Offset, ProducerEpoch, ProducerId, TimestampMs, TopicPartition
@@ -65,7 +66,7 @@ from exactlog.storage.partition.lifetime import Lifetime
 from exactlog.storage.partition.pending_log import Appended, AppendRejected, PendingLog
 from exactlog.storage.partition.pending_versions import PendingChanges, PendingVersion, PendingVersions, TableChange
 from exactlog.storage.partition.publication import Publication
-from exactlog.storage.partition.retention import Retention, find_retained_start
+from exactlog.storage.partition.retention import find_retained_start
 from exactlog.storage.partition.waiters import WaitCallback, WaiterQueue
 from exactlog.storage.rate_limited_log import RateLimitedLog
 from exactlog.storage.segments.aborted_transactions import end_of_records
@@ -432,10 +433,14 @@ class PartitionLog:
     def apply(self, settings: LogSettings) -> None:
         """Apply new topic settings from the next append on, and record changed overrides in a new version.
 
-        The node settings must be unchanged.
+        A shorter retention closes the open segment, because new records would keep its old ones from expiring. The node
+        settings must be unchanged.
         """
+        is_shorter = settings.followed_retention.is_shorter_than(self.settings.followed_retention)
         self.settings = settings
         self._head.apply(settings)
+        if is_shorter:
+            self.roll()
         self.files.index_interval_bytes = settings.index_interval_bytes
         before = self._changes.metadata
         if self.failure is None and before is not None and not settings.are_recorded_in(before):

@@ -94,7 +94,7 @@ class PendingLog:
             header = decode_header(batch)
         base_offset = self.offset
         assigned = assign_offset(batch, header, base_offset, self._leader_epoch)
-        self._join(assigned, batch, self.producers.replay(assigned))
+        self._join(assigned, batch, self.producers.replay(assigned), now_ms)
         return Appended(base_offset, append_time)
 
     def append_marker(
@@ -111,17 +111,17 @@ class PendingLog:
             set_log_append_time(batch, 0, timestamp_ms=append_time)
             header = decode_header(batch)
         producer, aborted = self.producers.replay_marker(header, marker)
-        group = self._join(header, batch, producer)
+        group = self._join(header, batch, producer, now_ms)
         if aborted is not None:
             group.aborted.append(aborted)
         return Appended(base_offset, append_time), len(batch)
 
-    def _join(self, header: BatchHeader, batch: Buffer, producer: ProducerEntry | None) -> WriteGroup:
+    def _join(self, header: BatchHeader, batch: Buffer, producer: ProducerEntry | None, now_ms: int) -> WriteGroup:
         """Add a batch to the open group or a new one. Roll the segment first if the batch does not fit."""
         size_bytes = len(batch)
         if not self._segment.has_room_for(header, size_bytes):
             self.begin_segment(header.base_offset)
-        group = self.open_group or self._begin_group(header)
+        group = self.open_group or self._begin_group(header, now_ms)
         group.add(header, batch, producer)
         group.first_undecided_offset = self.producers.first_undecided_offset
         self.forming_bytes += size_bytes
@@ -129,11 +129,11 @@ class PendingLog:
         self.offset = group.end_offset
         return group
 
-    def _begin_group(self, header: BatchHeader) -> WriteGroup:
+    def _begin_group(self, header: BatchHeader, now_ms: int) -> WriteGroup:
         active = self._segment
         group = WriteGroup(active.segment, position=active.position, base_offset=header.base_offset)
         if group.is_new_segment:
-            active.begin(header)
+            active.begin(header, now_ms)
         self._versions.open().groups.append(group)
         self._forming.append(group)
         self.open_group = group

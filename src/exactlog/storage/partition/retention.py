@@ -12,6 +12,7 @@ from collections.abc import Mapping, Sequence
 
 from msgspec import Struct
 
+from exactlog.core.log.retention import Retention
 from exactlog.storage.fault_points import REMOVAL_AFTER_UNLINK, REMOVAL_BEFORE_UNLINK
 from exactlog.storage.fs.atomic_write import sync_names
 from exactlog.storage.fs.background import Lane
@@ -20,13 +21,6 @@ from exactlog.storage.segments.segment import Segment, SegmentFiles
 _logger = logging.getLogger(__name__)
 
 CHECKPOINTS_NEEDED = 2
-
-
-class Retention(Struct, frozen=True, kw_only=True):
-    """The limits `retention.ms` and `retention.bytes`. None means unlimited."""
-
-    ms: int | None = None
-    bytes_max: int | None = None
 
 
 def find_retained_start(
@@ -39,23 +33,18 @@ def find_retained_start(
 ) -> int | None:
     """Return the log start that retention requires, or None if no segment is to be removed.
 
-    As in Apache Kafka, only whole segments are removed, oldest first. A segment is removed if its newest record is too
-    old, or if the remaining segments still hold at least `retention.bytes`. A segment without timestamps never expires.
+    A segment expires with its newest record. A segment without timestamps never expires.
 
     Args:
         written_ms: the times that replace wrong timestamps, by segment name.
         holds: offsets, each with the earliest time at which the records from there on count as written.
     """
-    start = None
-    size = sum(segment.size for segment in segments)
-    for segment in segments:
-        is_old = retention.ms is not None and _is_older(segment, now_ms - retention.ms, written_ms, holds)
-        is_too_much = retention.bytes_max is not None and size - segment.size >= retention.bytes_max
-        if not is_old and not is_too_much:
-            break
-        size -= segment.size
-        start = segment.next_offset
-    return start
+
+    def is_expired(index: int) -> bool:
+        return retention.ms is not None and _is_older(segments[index], now_ms - retention.ms, written_ms, holds)
+
+    count = retention.count_removable([segment.size for segment in segments], is_expired)
+    return segments[count - 1].next_offset if count else None
 
 
 def _is_older(

@@ -4,10 +4,11 @@ import pytest
 
 from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.deltalog.commit_format import decode_commit
+from exactlog.core.log.retention import Retention
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.steps import run_steps
 from exactlog.storage.engines.port import WriteFailed
-from exactlog.storage.partition.retention import Retention, find_retained_start
+from exactlog.storage.partition.retention import find_retained_start
 from exactlog.storage.settings import FlushMode
 from tests.support.partitions import (
     DELTA_LOG,

@@ -4,12 +4,13 @@ import pytest
 
 from exactlog.core.codec.compression import Compression
 from exactlog.core.config.topic_configs import TopicConfig
+from exactlog.core.log.retention import Retention
 from exactlog.core.model.errors import DecodeError
 from exactlog.core.model.steps import run_steps
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.core.record.batch_format import BATCH_OVERHEAD, decode_header, replace_header
 from exactlog.core.record.record_format import SLICE_BYTES
-from exactlog.storage.partition.retention import Retention, find_retained_start
+from exactlog.storage.partition.retention import find_retained_start
 from tests.support.partitions import DataDirectory, batch_of
 
 
