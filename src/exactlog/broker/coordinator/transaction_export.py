@@ -1,4 +1,4 @@
-"""Keeps `transactions/transactions.json` up to date: a readable copy of all committed transaction state."""
+"""Keeps `transactions/transactions.json` up to date: a readable copy of the open and recent transactions."""
 
 import asyncio
 import logging
@@ -28,7 +28,7 @@ class TransactionExport:
 
     Args:
         root: the data directory.
-        read: returns the committed state.
+        read: returns their committed state.
         mark: returns a value that changes whenever something is committed.
     """
 

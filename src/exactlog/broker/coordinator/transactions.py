@@ -45,9 +45,10 @@ from exactlog.core.transaction.requests import (
     TransactionDescription,
     WriteMarkers,
 )
-from exactlog.core.transaction.shard import TransactionShard
+from exactlog.core.transaction.shard import TransactionShard, describe_entry
 from exactlog.core.transaction.states import ONGOING
 from exactlog.core.transaction.timer_keys import TimeoutCheck
+from exactlog.core.transaction.transaction_table import select_open_and_recent
 from exactlog.storage.group_commit.scheduler import CommitScheduler
 from exactlog.storage.guarded_clock import deletion_time_ms, is_in_doubt
 from exactlog.storage.partition.waiters import WaitCallback, WaitFunction
@@ -151,8 +152,9 @@ class TransactionCoordinator(Shards[TransactionShard]):
         )
 
     def descriptions(self) -> list[TransactionDescription]:
-        """Describe the committed state of every transactional id in the loaded shards."""
-        return [found for runner in self.runners() for found in runner.machine.transactions()]
+        """Describe the committed state of the open ids in the loaded shards, and of the ones that changed last."""
+        entries = [entry for runner in self.runners() for entry in runner.machine.open_and_recent_entries()]
+        return [describe_entry(entry) for entry in select_open_and_recent(entries)]
 
     def committed_offsets(self) -> tuple[int, ...]:
         """Return the shards' high watermarks, which change whenever their committed state does."""

@@ -36,7 +36,7 @@ from exactlog.core.transaction.states import ONGOING
 from exactlog.core.transaction.timeouts import TransactionTimeouts
 from exactlog.core.transaction.timer_keys import DeferralTimer, ExpiryCheck, TimeoutCheck
 from exactlog.core.transaction.transaction_record import TransactionRecord, decode_record
-from exactlog.core.transaction.transaction_table import DecidedTransactions, TransactionTable
+from exactlog.core.transaction.transaction_table import CommittedTransactions, DecidedTransactions
 
 __all__ = ["TransactionLimits", "TransactionShard"]
 
@@ -69,7 +69,7 @@ class TransactionShard:
         self._coordinator_epoch = coordinator_epoch
         self._new_producer_id = new_producer_id
         self._head = DecidedTransactions()
-        self._committed = TransactionTable()
+        self._committed = CommittedTransactions()
         self._deferred = DeferredRequests()
         self.ids_with_deferred_requests: Collection[str] = self._deferred.by_id.keys()
         self._marking: dict[str, TransactionEntry] = {}
@@ -342,11 +342,15 @@ class TransactionShard:
     def describe(self, transactional_id: str) -> TransactionDescription | None:
         """Describe the committed state of a transactional id, or return None."""
         entry = self._committed.get(transactional_id)
-        return None if entry is None else _describe(entry)
+        return None if entry is None else describe_entry(entry)
 
     def transactions(self) -> list[TransactionDescription]:
         """Describe the committed state of all transactional ids."""
-        return [_describe(entry) for entry in self._committed.entries()]
+        return [describe_entry(entry) for entry in self._committed.entries()]
+
+    def open_and_recent_entries(self) -> list[TransactionEntry]:
+        """Return the committed entries that are open or changed last. The cost does not grow with the old ids."""
+        return self._committed.open_and_recent()
 
     def committed_entries(self) -> Iterable[TransactionEntry]:
         """Return the committed entries of all transactional ids."""
@@ -491,7 +495,8 @@ def _not_in_transactions(record: CoordinatorRecord, producer_id: ProducerId) -> 
     )
 
 
-def _describe(entry: TransactionEntry) -> TransactionDescription:
+def describe_entry(entry: TransactionEntry) -> TransactionDescription:
+    """Return the fields of an entry that clients and operators see."""
     return TransactionDescription(
         transactional_id=entry.transactional_id,
         state=entry.state.kafka_name,

@@ -1,6 +1,6 @@
 """The latest record of each key in the transaction log. A shard has two such tables: head and committed."""
 
-from collections.abc import Callable, Iterator, KeysView, ValuesView
+from collections.abc import Callable, Iterable, Iterator, KeysView, ValuesView
 from typing import Final
 
 from exactlog.core.model.decisions import CoordinatorRecord, UnknownRecord
@@ -9,6 +9,7 @@ from exactlog.core.model.ids import ProducerId
 from exactlog.core.transaction.entry import TransactionEntry
 from exactlog.core.transaction.transaction_record import AnyTransactionRecord, TransactionRecord
 
+RECENT_IDS_MAX: Final = 1_000
 _IDLE_RANKED_DIVISOR: Final = 10  # one sort ranks a tenth of the ids, so its cost for each expired id is constant
 
 
@@ -60,6 +61,38 @@ class TransactionTable:
                 yield TransactionRecord(transactional_id, entry)
         for key, value in self._unknown.items():  # only loading changes them
             yield UnknownRecord(key, value)
+
+
+class CommittedTransactions(TransactionTable):
+    """The committed table. It finds the open and the recently changed ids without a scan of the old ones."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._candidates: dict[str, TransactionEntry] = {}  # the result of `open_and_recent`, and all changes since
+
+    def replay(self, record: CoordinatorRecord) -> TransactionEntry | None:
+        if not isinstance(record, TransactionRecord):
+            self._replay_unknown(record)
+            return None
+        transactional_id, entry = record.transactional_id, record.entry
+        self._candidates.pop(transactional_id, None)
+        if entry is None:
+            self._entries.pop(transactional_id, None)
+        else:
+            self._entries[transactional_id] = self._candidates[transactional_id] = entry
+        return entry
+
+    def open_and_recent(self) -> list[TransactionEntry]:
+        """Return the entries with an open transaction, and the `RECENT_IDS_MAX` that changed last."""
+        kept = select_open_and_recent(self._candidates.values())
+        self._candidates = {entry.transactional_id: entry for entry in kept}
+        return kept
+
+
+def select_open_and_recent(entries: Iterable[TransactionEntry]) -> list[TransactionEntry]:
+    """Keep the open entries and the `RECENT_IDS_MAX` newest, oldest first. A log's order is not that of its changes."""
+    ranked = sorted(entries, key=_last_update_ms)
+    return [entry for entry in ranked[:-RECENT_IDS_MAX] if entry.state.is_open] + ranked[-RECENT_IDS_MAX:]
 
 
 class DecidedTransactions(TransactionTable):

@@ -16,7 +16,8 @@
       ]
     }
 
-Transactional ids are sorted. States use Kafka's names. `start_time_ms` is null before the first transaction.
+It has the ids with an open transaction, and the 1,000 that changed last. They are sorted.
+States use Kafka's names. `start_time_ms` is null before the first transaction.
 """
 
 from collections.abc import Iterable
