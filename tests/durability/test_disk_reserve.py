@@ -7,16 +7,22 @@ import re
 import shutil
 import subprocess
 import sys
+import time
 import urllib.request
 from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from confluent_kafka import Consumer, KafkaException, Producer
+from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewPartitions, NewTopic
 
 from demo.served_broker import EXACTLOG, ServedBroker
 from exactlog.cli.main import main
+from exactlog.core.protocol.messages.offset_commit import (
+    OffsetCommitRequest,
+    OffsetCommitRequestPartition,
+    OffsetCommitRequestTopic,
+)
 from exactlog.storage.fs.disk_reserve import scaled_reserve
 from exactlog.testing import Broker
 from tests.architecture.snippets import blocks
@@ -125,6 +131,50 @@ def test_broker_starts_on_a_disk_that_another_program_has_exhausted_and_can_free
     run_on_small_disk(tmp_path, resource)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("flush_mode", ["commit", "none"])
+def test_offset_commits_leave_the_reserve_of_a_full_disk_for_a_retention_that_frees_it(tmp_path, flush_mode):
+    run_on_small_disk(tmp_path, flush_mode)
+
+
+def test_offsets_topic_frees_its_old_segments_immediately_only_on_a_nearly_full_disk(tmp_path, monkeypatch):
+    def commit_and_measure():
+        commit_to_all(raw, "orders", 24, rounds=2)
+        broker.clock.advance_ms(1_000)
+        return sum(stat_size(path) for path in tmp_path.glob("topic=__consumer_offsets-*/*.log"))
+
+    def stat_size(path):
+        with suppress(FileNotFoundError):
+            return path.stat().st_size
+        return 0
+
+    free_bytes = [1024 * MIB]
+    usage = shutil.disk_usage(tmp_path)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: usage._replace(total=2048 * MIB, free=free_bytes[0]))
+    with Broker(tmp_path, config={"file.delete.delay.ms": 10**9}) as broker, RawClient(broker.port) as raw:
+        raw.create_topic("orders", partitions=24)
+        wait_until(lambda: commit_and_measure() > 3 * MIB)
+        free_bytes[0] = 100 * MIB
+        wait_until(lambda: commit_and_measure() < MIB)
+        broker.restart()
+
+        consumer = Consumer({**broker.client_config(), "group.id": "indexer-9"})
+        assert consumer.committed([TopicPartition("orders", 23)], 60)[0].offset == 1
+        consumer.close()
+
+
+def commit_to_all(raw, topic, partition_count, *, rounds):
+    """Let ten groups commit to each partition in each round, and require that every commit succeeds."""
+    partitions = tuple(
+        OffsetCommitRequestPartition(partition_index=index, committed_offset=1, committed_metadata="m" * 100)
+        for index in range(partition_count)
+    )
+    topics = (OffsetCommitRequestTopic(name=topic, partitions=partitions),)
+    for _ in range(rounds):
+        raw.send_all(*((OffsetCommitRequest(group_id=f"indexer-{each}", topics=topics), 8) for each in range(10)))
+        assert [raw.receive().topics[0].partitions[0].error_code for _ in range(10)] == [0] * 10
+
+
 def run_on_small_disk(tmp_path, case):
     disk = tmp_path / "disk"
     disk.mkdir()
@@ -171,6 +221,25 @@ def fill_and_free(disk):
         broker.kill()
 
 
+def commit_and_free(disk, flush_mode):
+    """Run in the mount namespace that has the small disk."""
+    options = [f"--set=flush.mode={flush_mode}", "--set=retention.check.interval.ms=200"]
+    with ServedBroker(disk / "data", log=disk.parent / "broker.log", options=options) as broker:
+        address = broker.ready["bootstrap_servers"]
+        assert main(["topic", "create", "clicks", "-p", "24", "-c", "file.delete.delay.ms=0", "-b", address]) == 0
+        while shutil.disk_usage(disk).free > 16 * MIB:
+            write(address, ["clicks"] * 10, 200_000)
+        with RawClient(int(address.rpartition(":")[2])) as raw:
+            for _ in range(1_000):  # 40 MB, which is more than twice the reserve
+                commit_to_all(raw, "clicks", 24, rounds=1)
+                time.sleep(0.005)  # limits the rate on a fast machine to 8 MB a second
+
+        assert main(["topic", "alter", "clicks", "-c", "retention.ms=1s", "-b", address]) == 0
+        wait_until(lambda: shutil.disk_usage(disk).free > 48 * MIB)
+        wait_until(lambda: write(address, ["clicks"]) == {"OK"})
+    assert "No space left" not in (disk.parent / "broker.log").read_text()
+
+
 def exhaust_and_free(disk, resource):
     """Run in the mount namespace that has the small disk."""
     options = ["--set=file.delete.delay.ms=0", "--http-port=0", "--set=disk.reserve.bytes=4000000"]
@@ -207,5 +276,7 @@ def exhaust_and_free(disk, resource):
 if __name__ == "__main__":
     if sys.argv[2] == "producers":
         fill_and_free(Path(sys.argv[1]))
+    elif sys.argv[2] in {"commit", "none"}:
+        commit_and_free(Path(sys.argv[1]), sys.argv[2])
     else:
         exhaust_and_free(Path(sys.argv[1]), sys.argv[2])

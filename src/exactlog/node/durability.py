@@ -102,6 +102,7 @@ class Durability:
         timers: Timers,
         clock: Clock,
         on_sync_failed: Callable[[str], None],
+        is_disk_tight: Callable[[], bool],
     ) -> None:
         """Start removing commit journal files that are no longer needed, beginning with the previous run's."""
         if isinstance(self.engine, CommitJournalEngine):
@@ -112,6 +113,7 @@ class Durability:
                 root=self._root,
                 unopened=lambda: list(self.redone.tails),
                 save_time=self._save_time,
+                is_disk_tight=is_disk_tight,
                 executor=executor,
                 clock=clock,
                 on_sync_failed=on_sync_failed,

@@ -24,6 +24,7 @@ from exactlog.broker.clock_watch import ClockWatch
 from exactlog.broker.coordinator.groups import GroupCoordinator
 from exactlog.broker.coordinator.transaction_export import TransactionExport
 from exactlog.broker.coordinator.transactions import TransactionCoordinator
+from exactlog.broker.coordinator_space import free_coordinator_logs
 from exactlog.broker.dispatch import Dispatcher
 from exactlog.broker.faults.response_faults import ResponseFaults
 from exactlog.broker.handling.delayed_fetch import DelayedFetch
@@ -493,6 +494,7 @@ class _Parts:
         reserve.pending_bytes = self.scheduler.uncommitted_bytes
         reserve.measure()
         self._every(_SWEEP_MS, reserve.measure)
+        self._every(_SWEEP_MS, lambda: free_coordinator_logs(self.services))
         if config.log_cleaner_enable:
             self._every(max(config.log_cleaner_backoff_ms, _CLEANER_BACKOFF_MS_LEAST), self.upkeep.cleaner.start)
 
@@ -578,6 +580,7 @@ class _Parts:
             timers=self.timers,
             clock=self._node.clock,
             on_sync_failed=self._node.on_sync_failed,
+            is_disk_tight=lambda: self._node.disk_reserve.is_tight,
         )
         self.clock_watch.check()
         self.transactions.start()

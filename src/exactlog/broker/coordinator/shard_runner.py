@@ -76,6 +76,8 @@ class ShardRunner(Generic[AnyMachine]):
 
     Attributes:
         machine: the shard's rules and state.
+        is_disk_tight: set while the disk is nearly full. Rewrites then come sooner, and each starts a segment and
+            immediately trims the log before it.
     """
 
     def __init__(
@@ -92,6 +94,7 @@ class ShardRunner(Generic[AnyMachine]):
         trim_delay_ms: int = 0,
     ) -> None:
         self.machine = machine
+        self.is_disk_tight = False
         self._partition = partition
         partition.is_always_tied = True
         self._scheduler = scheduler
@@ -455,13 +458,15 @@ class ShardRunner(Generic[AnyMachine]):
             return True
         # A rewrite waits for three new bytes for each live one, so that it adds little to the writes. In a long log it
         # waits for only one, because the load is then the larger cost.
-        is_long = self._log_bytes > _LONG_LOG_FACTOR * COORDINATOR_LOG_BYTES_MAX
+        is_long = self.is_disk_tight or self._log_bytes > _LONG_LOG_FACTOR * COORDINATOR_LOG_BYTES_MAX
         if self._log_bytes <= (2 if is_long else 4) * self._live_bytes:
             return True
         # A busy shard writes those bytes many times a second, and rewrites would then take a tenth of its time.
         if not is_long and self._clock.monotonic_ms() < self._next_rewrite_ms:
             return True
         self._log_bytes = 0
+        if self.is_disk_tight:
+            self._partition.roll()
         self._rewrite = LogRewrite(self.machine, self._partition)
         return self._append_step(self._rewrite)
 
@@ -492,7 +497,7 @@ class ShardRunner(Generic[AnyMachine]):
     def _trim_soon(self, offset: int) -> None:
         """Delete the log before an offset, once the readers that follow the log have had time to pass it."""
         trim = partial(self._trim, offset)
-        if self._trim_delay_ms:
+        if self._trim_delay_ms and not self.is_disk_tight:
             self._timers.set(trim, self._trim_delay_ms, trim)
         else:
             trim()

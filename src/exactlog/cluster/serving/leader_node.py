@@ -170,8 +170,9 @@ class _ReplicatedDurability(Durability):
         timers: Timers,
         clock: Clock,
         on_sync_failed: Callable[[str], None],
+        is_disk_tight: Callable[[], bool],
     ) -> None:
-        del scheduler, clock, on_sync_failed
+        del scheduler, clock, on_sync_failed, is_disk_tight
         loop = asyncio.get_running_loop()
 
         def tick() -> None:

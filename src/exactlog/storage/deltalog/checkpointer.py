@@ -48,6 +48,7 @@ class Checkpointer:
         durable_versions: the versions of the two newest checkpoints known to be durable, in ascending order.
         first_unpacked: packing no longer reads the versions below this one.
         usage: the files of `_delta_log`.
+        is_urgent: gives the next version a checkpoint, because the deletion of files waits for it.
         pinned_version: set while a backup copies the partition. Packing then stays below this version, unless a
             thousand versions are newer, so that a slow backup cannot make files accumulate.
 
@@ -81,6 +82,7 @@ class Checkpointer:
         self.usage = usage
         self._merger = merger
         self.pinned_version: int | None = None
+        self.is_urgent = False
         self._is_packing = False
         self._synced_sizes: Mapping[str, int] = {}
         self.durable_versions: tuple[DeltaVersion, ...] = () if last_version is None else (last_version,)
@@ -101,6 +103,8 @@ class Checkpointer:
         None is started while another is being written, unless the minimum interval is 0.
         """
         is_free = not self.is_running or self._settings.checkpoint_min_interval_ms == 0
+        if is_free and self.is_urgent:
+            return True
         return is_free and decide_checkpoint(
             version,
             interval=self._settings.checkpoint_interval,
@@ -131,6 +135,7 @@ class Checkpointer:
     def write(self, table: TableState, prepared: "PreparedCheckpoint", *, now_ms: int) -> None:
         """Snapshot the table and write its checkpoint in the background."""
         self._running += 1
+        self.is_urgent = False
         snapshot = table.freeze()
         directory = f"{self._partition_directory}/{DELTA_LOG_DIRECTORY}"
         bytes_before = self._commit_bytes_since

@@ -16,6 +16,7 @@ _logger = logging.getLogger(__name__)
 
 _SCALED_BYTES_MIN: Final = 16 * 1024**2
 _SCALED_BYTES_MAX: Final = 1024**3
+_TIGHT_BYTES: Final = 128 * 1024**2  # a file of the commit journal, and two segments of each coordinator
 _RESERVE_INODES_MAX: Final = 10_000
 _MEASUREMENTS_PER_RESERVE: Final = 16
 COPIES: Final = 2  # a batch is written to its segment, and to the commit journal or the replication log
@@ -57,6 +58,11 @@ class DiskReserve:
         self._free_inodes = 0
         self.shortage: str | None = None
         self.pending_bytes: Callable[[], int] = lambda: 0
+
+    @property
+    def is_tight(self) -> bool:
+        """Whether the broker's own logs could fill the disk if they freed their old files at the usual pace."""
+        return self.free_bytes is not None and self.free_bytes < _TIGHT_BYTES
 
     @property
     def is_nearly_used_up(self) -> bool:

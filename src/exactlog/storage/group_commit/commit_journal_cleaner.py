@@ -33,6 +33,7 @@ class CommitJournalCleaner:
         root: the data directory.
         unopened: returns the directory names of partitions that have replayed data but are not open.
         save_time: stores the broker's latest time elsewhere. It is called on a thread before a file is deleted.
+        is_disk_tight: returns whether the disk is nearly full. Each poll then ends the file.
         on_sync_failed: called with the reason when a sync fails. Durability can no longer be guaranteed after that.
     """
 
@@ -45,6 +46,7 @@ class CommitJournalCleaner:
         root: str,
         unopened: Callable[[], Collection[str]],
         save_time: Callable[[], None] = lambda: None,
+        is_disk_tight: Callable[[], bool] = lambda: False,
         executor: Executor,
         clock: Clock,
         on_sync_failed: Callable[[str], None],
@@ -54,6 +56,7 @@ class CommitJournalCleaner:
         self._root = root
         self._unopened = unopened
         self._save_time = save_time
+        self._is_disk_tight = is_disk_tight
         self._scheduler = scheduler
         self._executor = executor
         self._clock = clock
@@ -87,7 +90,7 @@ class CommitJournalCleaner:
         now_ms = self._clock.monotonic_ms()
         if self._began_ms is None:
             self._began_ms = now_ms
-        return self._engine.is_file_full or now_ms - self._began_ms >= FILE_AGE_MS_MAX
+        return self._engine.is_file_full or self._is_disk_tight() or now_ms - self._began_ms >= FILE_AGE_MS_MAX
 
     async def flush(self) -> bool:
         """End the current file and delete all ended ones now. Return whether that succeeded."""

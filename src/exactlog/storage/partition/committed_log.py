@@ -340,6 +340,8 @@ class CommittedLog:
             if sum(checkpoint >= version for checkpoint in durable) < CHECKPOINTS_NEEDED:
                 break
             self._removed.unlink_due()
+        if version is not None and delay_ms is None:
+            self._checkpointer.is_urgent = True  # A busy partition is never idle.
         if version is None or not is_idle or self._checkpointer.is_running:
             return False
         if durable and durable[-1] >= self.table.version:
