@@ -7,9 +7,9 @@ import sys
 import time
 from typing import Final, Self
 
-from exactlog.cli.formats.durations import format_duration
 from exactlog.cli.formats.output import is_terminal
 from exactlog.cli.settings import Settings
+from exactlog.core.model.time_units import format_duration
 
 DELAY_S: Final = 1.0  # shorter work shows no bar
 REDRAW_S: Final = 0.1

@@ -4,7 +4,6 @@ from collections.abc import Mapping
 from typing import Final
 
 from exactlog.cli.arguments.offsets import ends_of
-from exactlog.cli.formats.durations import format_duration
 from exactlog.cli.formats.output import Row
 from exactlog.cli.unread import Unread, count_unread
 from exactlog.client.groups import CommittedOffset
@@ -12,6 +11,7 @@ from exactlog.client.ports import Client, IsolationLevel
 from exactlog.core.deltalog.timestamps import TIMESTAMP_MS_MAX, format_timestamp
 from exactlog.core.group.waiting import PartitionBacklog, Waiting, describe_waiting, watched_topics
 from exactlog.core.model.ids import Offset, TimestampMs, TopicPartition
+from exactlog.core.model.time_units import format_duration
 
 WAITING_COLUMNS: Final = ("topic", "kind", "delay", "unread", "next_due", "overdue", "is_late", "waits_for")
 

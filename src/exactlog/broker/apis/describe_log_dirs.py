@@ -6,6 +6,8 @@ or cannot be opened. An in-memory broker reports the directory `memory` with unk
 cordoned.
 
 With exactlog's field `backup_ticket`, the request instead asks for a cut of the backup. That needs ALTER on CLUSTER.
+With `segments_of`, it asks for a topic's segments, which needs only DESCRIBE on that topic. The error code still
+reports the cluster permission, as another broker's would, so the client learns whether ListGroups shows it all groups.
 
 Errors: CLUSTER_AUTHORIZATION_FAILED, KAFKA_STORAGE_ERROR.
 """
@@ -14,6 +16,7 @@ import shutil
 from collections import defaultdict
 from collections.abc import Coroutine, Iterable
 
+from exactlog.broker.handling.turns import in_turns
 from exactlog.broker.rejection_log import log_rejection
 from exactlog.broker.request_context import RequestContext
 from exactlog.broker.topics.partition_lookup import closed_partitions
@@ -28,7 +31,11 @@ from exactlog.core.protocol.messages.describe_log_dirs import (
     DescribeLogDirsResponse,
     DescribeLogDirsResult,
     DescribeLogDirsTopic,
+    PartitionSegments,
+    TopicSegments,
 )
+from exactlog.storage.guarded_clock import deletion_time_ms
+from exactlog.storage.maintenance.misdated_segments import expected_dates
 from exactlog.storage.partition.partition_log import PartitionLog
 
 MEMORY = "memory"
@@ -40,6 +47,8 @@ def handle(
 ) -> DescribeLogDirsResponse | Coroutine[None, None, DescribeLogDirsResponse]:
     if request.backup_ticket != NO_TICKET:
         return _back_up(request.backup_ticket, context)
+    if request.segments_of:
+        return _list_segments(request.segments_of, context)
     if not context.allows(Operation.DESCRIBE, ResourceType.CLUSTER, CLUSTER_NAME):
         return DescribeLogDirsResponse(error_code=ErrorCode.CLUSTER_AUTHORIZATION_FAILED)
     requested = _requested(request, context)
@@ -52,6 +61,39 @@ async def _back_up(ticket: int, context: RequestContext) -> DescribeLogDirsRespo
         return DescribeLogDirsResponse(error_code=ErrorCode.CLUSTER_AUTHORIZATION_FAILED)
     backups = context.broker.backups
     return DescribeLogDirsResponse(backup=None if backups is None else await backups.status(ticket))
+
+
+async def _list_segments(name: str, context: RequestContext) -> DescribeLogDirsResponse:
+    """Return the segments, or none if the topic is missing or hidden, or one of its partitions is offline."""
+    error_code = (
+        ErrorCode.NONE if context.allows_on_cluster(Operation.DESCRIBE) else ErrorCode.CLUSTER_AUTHORIZATION_FAILED
+    )
+    broker = context.broker
+    topic = broker.topics.by_name(name)
+    if topic is None or not context.would_allow(Operation.DESCRIBE, ResourceType.TOPIC, name):
+        return DescribeLogDirsResponse(error_code=error_code)
+    listed = []
+    async for index in in_turns(range(topic.partition_count)):
+        await broker.topics.open(name, index)
+        partition = broker.topics.open_partition(name, index)
+        if partition is None or partition.failure is not None:
+            return DescribeLogDirsResponse(error_code=error_code)
+        listed.append(
+            PartitionSegments(
+                partition_index=index,
+                start_offset=partition.log_start_offset,
+                end_offsets=tuple(segment.next_offset for segment in partition.segments),
+                sizes=tuple(segment.size for segment in partition.segments),
+                newest_ms=tuple(expected_dates(partition, topic.config, broker.clock)),
+            )
+        )
+    segments = TopicSegments(
+        now_ms=deletion_time_ms(broker.clock),
+        check_interval_ms=broker.config.retention_check_interval_ms,
+        delete_delay_ms=topic.config.file_delete_delay_ms,
+        partitions=tuple(listed),
+    )
+    return DescribeLogDirsResponse(error_code=error_code, segments=segments)
 
 
 def _requested(request: DescribeLogDirsRequest, context: RequestContext) -> list[TopicPartition]:

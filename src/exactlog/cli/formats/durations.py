@@ -1,10 +1,10 @@
-"""Parses and formats durations such as 250ms, 90s and 1h30m."""
+"""Parses durations such as 250ms, 90s and 1h30m."""
 
 import re
 from typing import Final
 
 from exactlog.cli.errors import InvalidUsageError
-from exactlog.core.model.time_units import UNITS_MS, duration_in_ms
+from exactlog.core.model.time_units import duration_in_ms, format_duration
 
 _SECONDS: Final = re.compile(r"[0-9]{1,9}(\.[0-9]+)?")
 _TIMEOUT_MS_MAX: Final = 24 * 86_400_000  # requests carry it as a 32-bit number
@@ -28,18 +28,3 @@ def parse_timeout_ms(text: str) -> int:
     if not 0 < timeout_ms <= _TIMEOUT_MS_MAX:
         raise InvalidUsageError(f"--timeout must be from 1ms to {format_duration(_TIMEOUT_MS_MAX)}, not {text}")
     return timeout_ms
-
-
-def format_duration(duration_ms: int) -> str:
-    """Format a duration with its two largest units. Milliseconds appear only below one second."""
-    if duration_ms < 0:
-        return f"-{format_duration(-duration_ms)}"
-    if duration_ms < UNITS_MS["s"]:
-        return f"{duration_ms}ms"
-    units = ("d", "h", "m", "s")
-    counts = []
-    for unit in units:
-        count, duration_ms = divmod(duration_ms, UNITS_MS[unit])
-        counts.append((count, unit))
-    first = next(index for index, (count, _) in enumerate(counts) if count)
-    return "".join(f"{count}{unit}" for count, unit in counts[first : first + 2] if count)

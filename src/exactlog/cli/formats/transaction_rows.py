@@ -4,12 +4,12 @@ import time
 from collections.abc import Collection
 from typing import Final
 
-from exactlog.cli.formats.durations import format_duration
 from exactlog.cli.formats.output import Row
 from exactlog.client.ports import Client
 from exactlog.client.transactions import TransactionDescription
 from exactlog.core.deltalog.timestamps import TIMESTAMP_MS_MAX, format_timestamp
 from exactlog.core.model.ids import TimestampMs
+from exactlog.core.model.time_units import format_duration
 
 LIST_COLUMNS: Final = (
     "transactional_id",

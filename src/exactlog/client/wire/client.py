@@ -2,6 +2,7 @@
 
 from asyncio.tasks import sleep
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
 from typing import Final, Self
 
 from exactlog.client.arguments import INT32_MAX, check_integer, check_text
@@ -24,6 +25,7 @@ from exactlog.client.wire.histories import WireHistories
 from exactlog.client.wire.producer import WireProducer
 from exactlog.client.wire.retries import retry
 from exactlog.client.wire.security_admin import WireSecurityAdmin
+from exactlog.client.wire.stored_segments import describe_segments
 from exactlog.client.wire.transaction_admin import WireTransactionAdmin
 from exactlog.client.wire.transaction_part import WireTransactionPart
 from exactlog.client.wire.transactional_producer import WireTransactionalProducer
@@ -55,6 +57,7 @@ class WireClient:
         self.create_partitions = admin.create_partitions
         self.alter_topic_configs = admin.alter_topic_configs
         self.describe_log_dirs = admin.describe_log_dirs
+        self.describe_segments = partial(describe_segments, self._cluster, settings)
         self.back_up = admin.back_up
         self.list_offsets = admin.list_offsets
         self.describe_histories = WireHistories(self._cluster, admin, settings).describe_histories

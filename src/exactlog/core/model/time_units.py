@@ -1,4 +1,4 @@
-"""Converts durations to milliseconds, and recognizes a time that is not in milliseconds since 1970."""
+"""Converts durations to and from milliseconds, and recognizes a time that is not in milliseconds since 1970."""
 
 import re
 from typing import Final
@@ -30,3 +30,18 @@ def reason_time_is_implausible(number: int) -> str | None:
         if number // per_s in RECENT_S:
             return f"looks like {unit} since 1970, but a number means milliseconds"
     return None
+
+
+def format_duration(duration_ms: int) -> str:
+    """Format a duration with its two largest units. Milliseconds appear only below one second."""
+    if duration_ms < 0:
+        return f"-{format_duration(-duration_ms)}"
+    if duration_ms < UNITS_MS["s"]:
+        return f"{duration_ms}ms"
+    units = ("d", "h", "m", "s")
+    counts = []
+    for unit in units:
+        count, duration_ms = divmod(duration_ms, UNITS_MS[unit])
+        counts.append((count, unit))
+    first = next(index for index, (count, _) in enumerate(counts) if count)
+    return "".join(f"{count}{unit}" for count, unit in counts[first : first + 2] if count)

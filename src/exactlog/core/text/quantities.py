@@ -73,3 +73,11 @@ def zoneless_time(text: str) -> datetime | None:
     except ValueError:
         return None
     return instant if instant.tzinfo is None and not text.isdigit() else None
+
+
+def format_size(value: float) -> str:
+    """Format a number of bytes in binary units."""
+    for exponent, unit in ((40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")):
+        if value >= 2**exponent:
+            return f"{value / 2**exponent:.1f} {unit}"
+    return f"{value:.0f} B"

@@ -8,6 +8,7 @@ import msgspec
 from exactlog.core.deltalog.timestamps import TIMESTAMP_MS_MAX, format_timestamp
 from exactlog.core.model.ids import TimestampMs
 from exactlog.core.text.json_depth import is_too_deep
+from exactlog.core.text.quantities import format_size
 from exactlog.http.limits import JSON_DEPTH_MAX, MIB
 from exactlog.http.models import Decoded
 from exactlog.type_preparation import prepared
@@ -48,12 +49,7 @@ def short_number(value: float) -> str:
 
 def size(value: float | None) -> str:
     """Format a number of bytes in binary units."""
-    if value is None:
-        return MISSING
-    for exponent, unit in ((40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")):
-        if value >= 2**exponent:
-            return f"{value / 2**exponent:.1f} {unit}"
-    return f"{value:.0f} B"
+    return MISSING if value is None else format_size(value)
 
 
 def duration(value_ms: int | None) -> str:

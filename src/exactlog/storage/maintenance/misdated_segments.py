@@ -50,6 +50,21 @@ def date_segments(partition: PartitionLog, config: TopicConfig, clock: Clock) ->
     )
 
 
+def expected_dates(partition: PartitionLog, config: TopicConfig, clock: Clock) -> list[int]:
+    """Return the time from which retention is expected to count each segment's age, or -1. This stores nothing."""
+    now_ms, metadata = clock.now_ms(), partition.pending_metadata
+    sightings = [*((metadata and metadata.written_by) or ()), (partition.high_watermark, now_ms)]
+    holds = (metadata and metadata.retention_holds) or ()
+    in_future = set() if is_test_clock(clock) else _find_in_future(partition, config, now_ms=now_ms)
+    dates = []
+    for segment in partition.segments:
+        date_ms = segment.max_timestamp if segment.max_timestamp >= 0 else segment.retention_timestamp()
+        if date_ms in RECENT_S or segment.name in in_future:
+            date_ms = next(seen_ms for offset, seen_ms in sightings if offset >= segment.next_offset)
+        dates.append(max([date_ms, *(held_ms for offset, held_ms in holds if offset < segment.next_offset)]))
+    return dates
+
+
 def _find_in_future(partition: PartitionLog, config: TopicConfig, *, now_ms: int) -> set[str]:
     valid_until_ms = now_ms + CLOCK_TOLERANCE_MS
     if not is_ahead(parse_timestamp(partition.table.timestamp), now_ms=now_ms):

@@ -1,7 +1,8 @@
 import pytest
 
 from exactlog.cli.errors import InvalidUsageError
-from exactlog.cli.formats.durations import format_duration, parse_duration_ms
+from exactlog.cli.formats.durations import parse_duration_ms
+from exactlog.core.model.time_units import format_duration
 
 
 @pytest.mark.parametrize(

@@ -5,8 +5,8 @@
 - v4: total and usable disk space (KIP-827).
 - v5: cordoned directories, which accept no new partitions (KIP-1066).
 
-exactlog adds a tagged field (KIP-482) in each direction, which other implementations skip. `backup_ticket` asks for a
-cut of the broker's backup in place of the directories, and `backup` reports on that cut.
+exactlog adds tagged fields (KIP-482), which other implementations skip. `backup_ticket` asks for a cut of the broker's
+backup in place of the directories, and `backup` reports on that cut. `segments_of` asks for one topic's `segments`.
 """
 
 from typing import Annotated, Final
@@ -34,6 +34,7 @@ class DescribeLogDirsRequest(Message):
 
     topics: tuple[DescribableLogDirTopic, ...] | None = ()
     backup_ticket: Annotated[Int64, Field("3+", tag=FIRST_TAG_OF_OUR_OWN)] = NO_TICKET
+    segments_of: Annotated[String, Field("3+", tag=FIRST_TAG_OF_OUR_OWN + 1)] = ""
 
 
 class DescribeLogDirsPartition(Structure):
@@ -80,6 +81,28 @@ class BackupStatus(Structure):
     error_message: String | None = None
 
 
+class PartitionSegments(Structure):
+    """A partition's log start, and one entry for each segment, oldest first.
+
+    `newest_ms` is the time from which `retention.ms` counts, or -1 if the segment never expires.
+    """
+
+    partition_index: Int32 = 0
+    start_offset: Int64 = 0
+    end_offsets: tuple[Int64, ...] = ()
+    sizes: tuple[Int64, ...] = ()
+    newest_ms: tuple[Int64, ...] = ()
+
+
+class TopicSegments(Structure):
+    """A topic's segments, the time by which the broker deletes, and the delays before their files leave the disk."""
+
+    now_ms: Int64 = 0
+    check_interval_ms: Int64 = 0
+    delete_delay_ms: Int64 = 0
+    partitions: tuple[PartitionSegments, ...] = ()
+
+
 class DescribeLogDirsResponse(Message):
     api_key = 35
     versions = "0-5"
@@ -89,3 +112,4 @@ class DescribeLogDirsResponse(Message):
     error_code: Annotated[Int16, Field("3+", ignorable=True)] = 0
     results: tuple[DescribeLogDirsResult, ...] = ()
     backup: Annotated[BackupStatus | None, Field("3+", tag=FIRST_TAG_OF_OUR_OWN)] = None
+    segments: Annotated[TopicSegments | None, Field("3+", tag=FIRST_TAG_OF_OUR_OWN + 1)] = None
