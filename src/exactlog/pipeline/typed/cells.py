@@ -112,6 +112,19 @@ class CellRules:
                     return found
         return None
 
+    def in_utc(self, found: datetime, text: str) -> datetime:
+        """Return the instant of a time that was parsed from `text`. Raise one of `MISFITS` unless it has exactly one.
+
+        A day means its first instant, even in a zone whose clocks change at midnight.
+        """
+        if found.tzinfo is None:
+            local = found.replace(tzinfo=self._zone)
+            is_skipped_or_repeated = local.utcoffset() != local.replace(fold=1).utcoffset()
+            if is_skipped_or_repeated and not is_day(found, text):
+                raise ValueError(text)
+            found = local
+        return found.astimezone(UTC)
+
     def _of_type(self, data_type: pa.DataType, name: str) -> Converter:
         types = pa.types
         if types.is_struct(data_type):
@@ -199,12 +212,9 @@ class CellRules:
                 raise ValueError(value)
         if found.tzinfo is None and has_zone:
             self.note_zoneless_time()
-            found = found.replace(tzinfo=self._zone)
-            if found.utcoffset() != found.replace(fold=1).utcoffset():  # A clock change repeats or skips this time.
-                raise ValueError(value)
-        if found.tzinfo is None:
+        elif found.tzinfo is None:
             return found
-        return found.astimezone(UTC).replace(tzinfo=UTC if has_zone else None)
+        return self.in_utc(found, str(value)).replace(tzinfo=UTC if has_zone else None)
 
     def _changes_zone(self, found: datetime, *, has_zone: bool) -> bool:
         """Return whether a column would drop the offset of a time, or guess the zone of a time of day."""
@@ -231,6 +241,11 @@ def iso_time(text: str) -> datetime | None:
         return datetime.fromisoformat(text) if _ISO_TIME.fullmatch(text) else None
     except ValueError:
         return None
+
+
+def is_day(found: datetime, text: str) -> bool:
+    """Return whether the text from which a time was parsed has neither a time of day nor a zone."""
+    return found.tzinfo is None and ":" not in text and found.time() == time()
 
 
 def has_nanoseconds(text: str) -> bool:

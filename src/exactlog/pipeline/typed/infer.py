@@ -6,7 +6,7 @@ not fit. Arrow's own inference is not used, because it turns text into timestamp
 nested values.
 """
 
-from datetime import time
+from datetime import datetime
 from typing import Final
 
 import numpy as np
@@ -14,7 +14,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from msgspec.structs import replace
 
-from exactlog.pipeline.typed.cells import CODE, CellRules, has_nanoseconds, iso_time
+from exactlog.pipeline.typed.cells import CODE, MISFITS, CellRules, has_nanoseconds, is_day, iso_time
 from exactlog.pipeline.typed.json_objects import (
     Json,
     Number,
@@ -130,11 +130,17 @@ def number_in_text(text: str, rules: CellRules) -> str | None:
 
 def time_shape(text: str, rules: CellRules) -> str | None:
     """Return the type of the date or time that a string spells, or None."""
-    text = text.strip()
+    found = _time_in(text.strip(), rules)
+    return None if found is None else _type_of_time(found, text, rules)
+
+
+def _time_in(text: str, rules: CellRules) -> datetime | None:
     found = rules.by_pattern(text) or (iso_time(text) if text[4:5] == "-" else None)
-    if found is None or has_nanoseconds(text):
-        return None
-    if found.tzinfo is None and ":" not in text and found.time() == time():
+    return None if found is None or has_nanoseconds(text) else found
+
+
+def _type_of_time(found: datetime, text: str, rules: CellRules) -> str:
+    if is_day(found, text):
         return "date"
     return "timestamp_ntz" if found.tzinfo is None and rules.format.time_zone is None else "timestamp"
 
@@ -171,8 +177,12 @@ def _shape_of_string(text: str, rules: CellRules) -> Shape:
         return None
     if not text.strip() and (stated.has_comma or has_pattern):
         return None
-    if has_pattern and (shape := time_shape(text, rules)):
-        return shape
+    if has_pattern and (found := _time_in(text.strip(), rules)):
+        try:
+            rules.in_utc(found, text)  # The decoder would reject the type, and so fail every read of this record.
+        except MISFITS:
+            return "string"
+        return _type_of_time(found, text, rules)
     number = number_in_text(text, rules) if stated.has_comma else None
     return "string" if number is None else shape_of_number(number)
 
