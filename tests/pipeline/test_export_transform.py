@@ -54,7 +54,7 @@ def test_changed_query_affects_only_new_records_and_keeps_the_inferred_types(spa
     append(log, {"id": 3, "total": "lots"})
     with pytest.raises(ValueSchemaError, match="field total") as raised:
         run(transform=query)
-    _, same_types = re.findall('"(.*?)"', raised.value.hint)
+    _, same_types = re.findall("'(`.*?)'", raised.value.hint)
     report = run(transform=query, schema=same_types)
     assert (report.rows, report.corrupt, report.batches) == (0, 1, 1)
     append(log, {"id": 4, "total": 1, "note": "new"})
@@ -76,7 +76,7 @@ def test_inferred_number_widens_and_text_stops_the_export_until_the_transform_co
     append(log, {"id": 4, "total": "1,250.00"})
     with pytest.raises(ValueSchemaError, match="field total") as raised:
         export(schema="infer", transform=query)
-    with_text, _ = re.findall('"(.*?)"', raised.value.hint)
+    with_text, _ = re.findall("'(`.*?)'", raised.value.hint)
 
     export(schema=with_text, transform="SELECT id, double(replace(total, ',')) AS total FROM records")
 

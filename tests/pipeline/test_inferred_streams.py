@@ -61,7 +61,7 @@ def test_stream_whose_state_cannot_widen_continues_with_the_printed_schema(spark
     with pytest.raises(ExactlogError, match="DDL with the old type"):
         run_available(query(spark, broker, tmp_path, steps))
 
-    _, same_types = re.findall('"(.*?)"', error.hint)
+    _, same_types = re.findall("'(`.*?)'", error.hint)
     run_available(query(spark, broker, tmp_path, steps, same_types))
 
     assert totals(broker) == [1, 3]

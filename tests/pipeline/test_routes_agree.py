@@ -329,7 +329,7 @@ def test_export_stops_if_an_inferred_column_cannot_widen_and_its_hint_continues(
         export(target=old.address)
     assert old.rows()["n"].to_pylist() == [10]
     export(target=new.address)
-    report = export(target=old.address, schema=raised.value.hint.split('"')[1])
+    report = export(target=old.address, schema=raised.value.hint.split("'")[1])
 
     assert new.rows().sort_by("_offset")["n"].to_pylist() == values
     assert old.rows().sort_by("_offset")["n"].to_pylist() == [10, as_stated]

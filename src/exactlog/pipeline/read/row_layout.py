@@ -59,12 +59,12 @@ if TYPE_CHECKING:
     from exactlog.pipeline.typed.records import RecordDecoder
     from exactlog.pipeline.typed.registry.keys import KeyDecoder
 
-_OR_STATED: Final = 'which infers the types from all records, or set valueSchema to "{wider}".'
+_OR_STATED: Final = "which infers the types from all records, or set valueSchema to {wider}."
 _IN_BATCH: Final = f"Load the topic again, {_OR_STATED}"
 _IN_TABLE: Final = f"Create the table again, {_OR_STATED}"
 _IN_STREAM: Final = (
     f"This micro-batch was not committed. Restart the program with the same checkpoint, {_OR_STATED} If Spark's state "
-    'or your sink cannot take the new type, "{same}" continues. It converts such a value, as 01067 to 1067, or else '
+    "or your sink cannot take the new type, {same} continues. It converts such a value, as 01067 to 1067, or else "
     "has it only in _corrupt_record."
 )
 

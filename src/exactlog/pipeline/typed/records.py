@@ -1,5 +1,6 @@
 """Decodes and infers the values of records. This is the entry point of reads, views and exports."""
 
+import shlex
 from collections.abc import Collection, Iterator
 from typing import NamedTuple
 
@@ -99,12 +100,13 @@ class RecordDecoder:
 
         Args:
             hint: a template. `{same}` is the present schema as DDL, and `{wider}` has STRING for that field.
+                Both are in single quotes, because a shell would run the backticks inside double quotes.
         """
         if self._framed is None and (misfit := self._json.first_misfit(corrupt.drop_null().to_pylist())):
             name, reason = misfit
             types = {field.name: ddl_type(field.type) for field in self._schema}
             same, wider = (
-                ", ".join(f"{quote(field)} {text}" for field, text in each.items())
+                shlex.quote(", ".join(f"{quote(field)} {text}" for field, text in each.items()))
                 for each in (types, types | {name: "string"})
             )
             raise ValueSchemaError(

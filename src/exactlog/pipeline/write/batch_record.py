@@ -44,16 +44,16 @@ TARGET_CHANGED_HINT: Final = (
 )
 _OLDER_CHECKPOINT_HINT: Final = (
     "The checkpoint was probably deleted, or is older than the output. Restore the newest checkpoint, or use a new "
-    "txnAppId, which writes the rows after this checkpoint again."
+    "txnAppId (txn_app_id), which writes the rows after this checkpoint again."
 )
-_OTHER_COUNT_HINT: Final = (
-    "Write only the missing rows, under a new number. If the job is a retry whose input has grown, bound its read, for "
-    "example with until, or set txnInput to a text that identifies the input."
+_OTHER_ROWS_HINT: Final = (
+    "Write only the missing rows, under a new txnVersion (txn_version). If the job is a retry whose input has grown, "
+    "bound its read, for example with until, so that it has the same rows."
 )
-_BATCH_JOB_HINT: Final = "Give the stream a txnAppId of its own, and restart it with its checkpoint."
+_BATCH_JOB_HINT: Final = "Give the stream a txnAppId (txn_app_id) of its own, and restart it with its checkpoint."
 _UNVERIFIED_HINT: Final = (
     "If the query only crashed, and its checkpoint was neither deleted nor restored, restart it once with the option "
-    "txnTrustReplay=true or with trust_replay=True. Otherwise use a new txnAppId."
+    "txnTrustReplay=true or with trust_replay=True. Otherwise use a new txnAppId (txn_app_id)."
 )
 
 
@@ -289,14 +289,14 @@ def check_input(options: WriteOptions, batch: BatchId, progress: Mapping[str, Re
         # All topics of one query share its input. Other jobs may use one number for unrelated frames.
         if topic not in skipped and not (batch.is_micro_batch and recorded.query == batch.query):
             continue
-        earlier, hint = recorded.inputs.get(batch.version), _OLDER_CHECKPOINT_HINT
+        earlier = recorded.inputs.get(batch.version)
         now = next((each for each in batch.fingerprints(topic) if earlier and _kind(each) == _kind(earlier)), None)
         if earlier is not None and now is not None:
             if earlier == now:
                 continue
-            problem = "its input was different"
+            problem, hint = "its input was different", _OLDER_CHECKPOINT_HINT if batch.is_streamed else _OTHER_ROWS_HINT
             if _kind(now) == _OF_COUNT:
-                problem, hint = f"it had {earlier[1:]} row(s), but now has {now[1:]}", _OTHER_COUNT_HINT
+                problem = f"it had {earlier[1:]} row(s), but now has {now[1:]}"
         elif topic in skipped and batch.may_be_micro_batch:
             is_trusted = options.trusts_replay and batch.version == recorded.version
             if is_trusted or _is_replay_across_upgrade(batch, recorded):

@@ -2,6 +2,8 @@
 
 import json
 import re
+import subprocess
+from datetime import UTC, datetime
 
 import pyarrow as pa
 import pytest
@@ -73,7 +75,10 @@ def test_value_that_arrives_after_the_inference_stops_the_read_and_its_schema_co
     with pytest.raises(ValueSchemaError, match="field to tal") as raised:
         column("id")
 
-    (printed,) = re.findall('"(.*?)"', raised.value.hint)
+    pasted = raised.value.hint.rpartition(" to '")[2].removesuffix(".")
+    printed = subprocess.run(
+        ["/bin/sh", "-c", f"printf %s '{pasted}"], capture_output=True, text=True, check=True
+    ).stdout
     assert load(options | {"valueSchema": printed})("to tal")[2] == text
     assert load(options)("to tal")[2] is not None
 
@@ -122,3 +127,25 @@ def test_inference_reads_the_requested_offsets_or_all_if_a_stream_may_resume_ear
     bounds = {name: json.dumps({options["topics"]: {"0": offset}}) for name, offset in bounds.items()}
 
     assert "".join(re.findall(r"`(.)` bigint", ExactlogDataSource(options | bounds).schema())) == fields
+
+
+@pytest.mark.parametrize(
+    ("zone", "text", "expected"),
+    [
+        ("Europe/Berlin", "31.03.2024 02:30", "31.03.2024 02:30"),
+        ("Europe/Berlin", "27.10.2024 02:30", "27.10.2024 02:30"),
+        ("Europe/Berlin", "01.01.0001 00:10", "01.01.0001 00:10"),
+        ("Europe/Berlin", "9999-12-31T23:30-02:00", "9999-12-31T23:30-02:00"),
+        ("Europe/Berlin", "31.03.2024 03:00", datetime(2024, 3, 31, 1, tzinfo=UTC)),
+        ("America/Havana", "2024-03-10", datetime(2024, 3, 10, 5, tzinfo=UTC)),
+        ("America/Havana", "2024-11-03", datetime(2024, 11, 3, 4, tzinfo=UTC)),
+    ],
+    ids=["skipped", "repeated", "too early", "too late", "after the gap", "skipped midnight", "repeated midnight"],
+)
+def test_inferred_type_of_a_time_can_be_read(broker, options, write, zone, text, expected):
+    write(b'{"at":"01.02.2024 10:00"}', json.dumps({"at": text}).encode())
+    notation = {"timestamp_format": "dd.MM.yyyy HH:mm", "time_zone": zone}
+
+    rows = read_arrow(bootstrap=broker.bootstrap_servers, topics=[options["topics"]], flatten=True, **notation)
+
+    assert rows.read_all()["at"][1].as_py() == expected

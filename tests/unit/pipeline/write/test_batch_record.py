@@ -194,3 +194,14 @@ def test_thread_that_may_belong_to_a_query_skips_only_what_it_can_compare():
     check_input(OPTIONS, batch, {"t": Recorded(2, None, {0: "rabc"}, runs=(3,))}, {"t"})
     with pytest.raises(InputChangedError):
         check_input(OPTIONS, batch, THREAD_PROGRESS, {"t"})
+
+
+@pytest.mark.parametrize("earlier", ["#3", "abc"], ids=["count", "txnInput"])
+def test_hint_for_a_batch_job_with_other_rows_names_an_argument_of_both_calls(earlier):
+    batch = BatchId(0, None, input="def", row_counts={"t": 4})
+
+    with pytest.raises(InputChangedError) as caught:
+        check_input(OPTIONS, batch, {"t": Recorded(0, None, {0: earlier}, runs=(1,))}, {"t"})
+
+    assert "only the missing rows, under a new txnVersion (txn_version)" in caught.value.hint
+    assert "txnInput" not in caught.value.hint

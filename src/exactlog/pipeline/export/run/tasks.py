@@ -26,7 +26,7 @@ Reader: TypeAlias = Callable[["Iterable[pa.RecordBatch]"], "Iterator[pa.RecordBa
 
 _AFTER_MISFIT: Final = (
     "These records were not committed, and the export cannot change that type. Export into a new target, whose types "
-    'then fit all records. To continue in this one, give the schema "{same}". It converts such a value, as 01067 '
+    "then fit all records. To continue in this one, give the schema {same}. It converts such a value, as 01067 "
     "to 1067, or else has it only in _corrupt_record."
 )
 

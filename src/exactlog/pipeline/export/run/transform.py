@@ -35,7 +35,7 @@ from exactlog.pipeline.worker_warnings import warn_from_worker
 
 _AFTER_MISFIT: Final = (
     "These records were not committed, and the export cannot change that type. To continue, give the schema "
-    '"{wider}", and convert the field to its old type in the transform. With "{same}", the transform gets such a '
+    "{wider}, and convert the field to its old type in the transform. With {same}, the transform gets such a "
     "value converted, as 01067 to 1067, or else as NULL."
 )
 _ORIGIN: Final = "exactlog.column"
