@@ -272,21 +272,20 @@ def test_documented_query_for_two_spellings_fills_the_columns_that_readers_filte
     assert not any(rows[name].null_count for name in ("record_date", "_is_deleted", "_offset", "_timestamp"))
 
 
-def test_read_stream_and_transformed_export_each_warn_once_of_another_spelling(spark, broker, tmp_path, caplog):
-    def warnings():
-        return caplog.text.count("'Total' instead of 'total'")
+def test_read_stream_and_transformed_export_mark_another_spelling(spark, broker, tmp_path, caplog):
+    source = {"bootstrap": broker.bootstrap_servers, "valueSchema": "total INT"}
+    produce(broker, {"total": 10}, {"Total": 20})
+    marked = "total", "_corrupt_record IS NOT NULL AS is_marked"
 
-    source = {"bootstrap": broker.bootstrap_servers, "valueSchema": "total INT", "minPartitions": 2}
-    for total in (10, 20):
-        produce(broker, {"Total": total})
-
-    rows = spark.read.format("exactlog").options(**source).load()
-    assert [row.total for row in rows.collect()] == [None, None]
-    wait_until(warnings)
-    stream = spark.readStream.format("exactlog").options(**source, maxOffsetsPerTrigger=1).load()
-    stream.writeStream.format("noop").trigger(availableNow=True).start().awaitTermination()
-    wait_until(lambda: warnings() > 1)
+    rows = spark.read.format("exactlog").options(**source).load().selectExpr(*marked)
+    assert {tuple(row) for row in rows.collect()} == {(10, False), (None, True)}
+    wait_until(lambda: "spells it 'Total'" in caplog.text)
+    stream = spark.readStream.format("exactlog").options(**source).load().selectExpr(*marked)
+    stream.writeStream.format("memory").queryName("spelled").trigger(availableNow=True).start().awaitTermination()
+    assert {tuple(row) for row in spark.table("spelled").collect()} == {(10, False), (None, True)}
     query = "SELECT value.total FROM records"
-    export_delta(spark, bootstrap=broker.bootstrap_servers, target=tmp_path, schema="total INT", transform=query)
+    report = export_delta(
+        spark, bootstrap=broker.bootstrap_servers, target=tmp_path, schema="total INT", transform=query
+    )
 
-    assert warnings() == 3
+    assert (report.rows, report.corrupt) == (2, 1)

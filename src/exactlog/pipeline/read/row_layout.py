@@ -37,7 +37,6 @@ from exactlog.pipeline.schema import (
 )
 from exactlog.pipeline.typed.ddl import ddl_type, parse_type, type_name
 from exactlog.pipeline.typed.registry.plan import RegistryPlan
-from exactlog.pipeline.typed.spellings import OtherSpellings, spellings_warning
 from exactlog.pipeline.typed.value_conventions import REGISTRY_OPTION
 from exactlog.pipeline.typed.value_schema import (
     CORRUPT,
@@ -230,8 +229,7 @@ class RowLayout:
             options: those with which `source` was opened, if the caller has resolved their path or backup cut.
             select: filters the log's rows before their values are decoded.
         """
-        spellings: OtherSpellings = {}
-        decoder = self._decoder(spellings) if self._value_type.names else None
+        decoder = self._decoder() if self._value_type.names else None
         keys = self._key_decoder()
         corrupt_count, example = 0, ""
         where = _named(pieces)
@@ -242,12 +240,9 @@ class RowLayout:
             if keys is not None:
                 read["key"], read[CORRUPT_KEY] = keys.decode(read["key"], read["headers"])
             if decoder is not None:
-                reported = len(spellings)
                 typed = decoder.decode(read["value"], read.get("headers"))
                 if self._after_misfit is not None:
                     decoder.require_fit(typed.corrupt, where=where, hint=self._after_misfit)
-                if new := list(spellings.items())[reported:]:  # Not after the loop, which a LIMIT never finishes.
-                    self._warn_once(f"in {_topics(pieces)}, {spellings_warning(new)}")
                 columns = dict(zip(self._value_type.names, typed.columns, strict=True))
                 read |= {CORRUPT: typed.corrupt, DELETED: typed.is_deleted}
                 if self._options.warns_on_corrupt and (count := len(typed.corrupt) - typed.corrupt.null_count):
@@ -291,7 +286,7 @@ class RowLayout:
         arrays = [columns[f.name] if f.name in columns else pa.nulls(row_count, f.type) for f in self.schema]
         return pa.RecordBatch.from_arrays(arrays, schema=self.schema)
 
-    def _decoder(self, spellings: OtherSpellings | None = None) -> "RecordDecoder":
+    def _decoder(self) -> "RecordDecoder":
         from exactlog.pipeline.typed.records import RecordDecoder  # noqa: PLC0415  only typed reads need it
 
         options = self._options
@@ -304,7 +299,6 @@ class RowLayout:
             is_inferred=derived,
             marks_unknown=marks,
             registry=plan,
-            spellings=spellings,
         )
 
     def _key_decoder(self) -> "KeyDecoder | None":

@@ -1,7 +1,8 @@
 """Decodes JSON values into typed Arrow columns. Reads, views and exports all use this decoder.
 
 A missing field is NULL. An unknown field is dropped, unless the caller has it mark the value as corrupt. A field that
-does not fit its type (see `cells`) is NULL and marks the value as corrupt.
+does not fit its type (see `cells`) is NULL and marks the value as corrupt. So does a field that the value has only
+under its name in another letter case.
 
 Arrow converts what it certainly reads as `cells` does. Python converts the other distinct cells of a column, and the
 few values around one that Arrow rejects. So the result of a row does not depend on its neighbors.
@@ -32,7 +33,6 @@ from exactlog.pipeline.typed.json_objects import (
 )
 from exactlog.pipeline.typed.shapes import is_column_name
 from exactlog.pipeline.typed.spelling_search import SpellingSearch
-from exactlog.pipeline.typed.spellings import OtherSpellings
 from exactlog.pipeline.typed.text_columns import kept, nullified
 from exactlog.pipeline.typed.value_conventions import PLAIN, ValueFormat
 from exactlog.pipeline.typed.value_schema import CORRUPT
@@ -60,7 +60,6 @@ class ValueDecoder:
     Args:
         is_exact: see `CellRules`.
         marks_unknown: whether a value is corrupt if it has data in a field that the schema lacks.
-        spellings: receives the dropped fields that have a column's name in another case.
     """
 
     def __init__(
@@ -70,7 +69,6 @@ class ValueDecoder:
         *,
         is_exact: bool = False,
         marks_unknown: bool = False,
-        spellings: OtherSpellings | None = None,
     ) -> None:
         self._schema = schema
         self._marks_unknown, self._row_type = marks_unknown, pa.struct(schema)
@@ -79,14 +77,15 @@ class ValueDecoder:
         self._nulls = pa.array(value_format.nulls, pa.string())
         self._has_map = any(map(pa.types.is_map, _leaf_types(pa.struct(schema))))  # Arrow's reader has no maps.
         self._parsed: pa.DataType | None = None
-        self._spellings = SpellingSearch({} if spellings is None else spellings)
+        self._spellings = SpellingSearch()
         self._may_drop_fields = False
 
     def decode(self, values: pa.Array) -> Decoded:
         """Return one row for each value. A NULL value has NULL fields and is not corrupt."""
         decoded = self._decode(values)
         if self._may_drop_fields and not self._marks_unknown and len(values):
-            self._spellings.check(values, self._schema.names, decoded.columns)
+            is_marked = self._spellings.marks(values, self._schema.names, decoded.columns)
+            return Decoded(decoded.columns, pc.or_(decoded.is_corrupt, pa.array(is_marked)))
         return decoded
 
     def _decode(self, values: pa.Array) -> Decoded:

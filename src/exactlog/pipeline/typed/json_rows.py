@@ -12,7 +12,8 @@ from exactlog.pipeline.typed.ddl import type_name
 from exactlog.pipeline.typed.debezium import EVENT_FACTS, Change, ChangeReader
 from exactlog.pipeline.typed.decode import ValueDecoder
 from exactlog.pipeline.typed.json_objects import Json, load_object
-from exactlog.pipeline.typed.spellings import OtherSpellings
+from exactlog.pipeline.typed.spelling_search import first_other_spelling
+from exactlog.pipeline.typed.spellings import other_spelling_reason
 from exactlog.pipeline.typed.value_conventions import ValueFormat
 
 
@@ -39,12 +40,9 @@ class JsonRows:
         *,
         is_inferred: bool,
         marks_unknown: bool = False,
-        spellings: OtherSpellings | None = None,
     ) -> None:
-        self._format = value_format
-        self._values = ValueDecoder(
-            schema, value_format, is_exact=is_inferred, marks_unknown=marks_unknown, spellings=spellings
-        )
+        self._schema, self._format = schema, value_format
+        self._values = ValueDecoder(schema, value_format, is_exact=is_inferred, marks_unknown=marks_unknown)
         self._changes = None if value_format.unwrap is None else ChangeReader(None if is_inferred else schema)
 
     def rows(self, values: pa.Array) -> Rows:
@@ -80,7 +78,10 @@ class JsonRows:
         if unsent := change.facts.unsent_reason:
             return f"{shown} ({shortened(unsent)})"
         unknown = self._values.unknown_field(found)
-        return shown if unknown is None else f"{shown} ({no_column_reason([unknown])})"
+        if unknown is not None:
+            return f"{shown} ({no_column_reason([unknown])})"
+        spelling = first_other_spelling(found, self._schema)
+        return shown if spelling is None else f"{shown} ({other_spelling_reason(*spelling)})"
 
     def _misfit_reason(self, field: pa.Field, cell: Json) -> str:
         reason = shortened(f"field {field.name} has {_shown(cell)}, which does not fit {type_name(field.type)}")

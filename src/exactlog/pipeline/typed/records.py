@@ -15,7 +15,6 @@ from exactlog.pipeline.typed.json_objects import load_object, select_objects
 from exactlog.pipeline.typed.json_rows import JsonRows, rows_of
 from exactlog.pipeline.typed.registry.plan import RegistryPlan
 from exactlog.pipeline.typed.shapes import Fields, shape_ddl
-from exactlog.pipeline.typed.spellings import OtherSpellings
 from exactlog.pipeline.typed.text_columns import kept
 from exactlog.pipeline.typed.types_header_format import declarations_in, parse_declaration
 from exactlog.pipeline.typed.value_conventions import ValueFormat
@@ -49,7 +48,6 @@ class RecordDecoder:
         is_inferred: whether the schema was inferred or came from the registry, so that the user did not choose it.
         marks_unknown: whether a value is corrupt if it has a field that the schema lacks.
         registry: decodes the values that have a schema id. The others are JSON, or corrupt if `is_inferred`.
-        spellings: receives the dropped fields that have a column's name in another case.
     """
 
     def __init__(
@@ -60,11 +58,8 @@ class RecordDecoder:
         is_inferred: bool,
         marks_unknown: bool = False,
         registry: RegistryPlan | None = None,
-        spellings: OtherSpellings | None = None,
     ) -> None:
-        self._json = JsonRows(
-            schema, value_format, is_inferred=is_inferred, marks_unknown=marks_unknown, spellings=spellings
-        )
+        self._json = JsonRows(schema, value_format, is_inferred=is_inferred, marks_unknown=marks_unknown)
         self._schema = schema
         self._framed = None
         if registry is not None:
@@ -77,7 +72,6 @@ class RecordDecoder:
                 is_key=False,
                 is_derived=is_inferred,
                 marks_unknown=marks_unknown,
-                spellings=spellings,
             )
 
     @property

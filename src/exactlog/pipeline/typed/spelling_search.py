@@ -1,4 +1,4 @@
-"""Finds the columns that are NULL because a JSON value spells their name in another letter case.
+"""Finds the JSON values that leave a column NULL because they spell its name in another letter case.
 
 Arrow's reader drops an unknown field without naming it, and parsing every value again in Python would make a read
 several times slower. So the search narrows the values down in three steps, from the cheapest to the exact one:
@@ -19,7 +19,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from exactlog.pipeline.typed.json_objects import Json, has_data, load_object
-from exactlog.pipeline.typed.spellings import FieldPath, OtherSpellings
+from exactlog.pipeline.typed.spellings import FieldPath
 
 _PATTERN_LENGTH_MAX: Final = 50_000
 """Keeps an expression well within the memory that Arrow's engine allows for one."""
@@ -34,53 +34,81 @@ class _Field(NamedTuple):
 
 
 class SpellingSearch:
-    """The search of one decoder. It adds its findings to `found`, and does not look at those columns again."""
+    """The search of one decoder."""
 
-    def __init__(self, found: OtherSpellings) -> None:
-        self._found = found
+    def __init__(self) -> None:
         # A feed with both `t` and `T` matches in every batch. Searching such a column alone saves the halving.
         self._matched: set[FieldPath] = set()
 
-    def check(self, values: pa.Array, names: Sequence[str], columns: Sequence[pa.Array]) -> None:
-        """Search a batch of values, given the columns that were decoded from them."""
+    def marks(self, values: pa.Array, names: Sequence[str], columns: Sequence[pa.Array]) -> np.ndarray:
+        """Return a mask of the values that spell a column's name in another case, given their decoded columns."""
         rows = np.arange(len(values))
         fields = [
             field
             for name, column in zip(names, columns, strict=True)
             for field in _fields_with_nulls((name,), column, rows)
-            if field.path not in self._found and _other_cases(field.path[-1])
+            if _other_cases(field.path[-1])
         ]
         alone = [[field] for field in fields if field.path in self._matched]
         together = [field for field in fields if field.path not in self._matched]
+        is_marked = np.zeros(len(values), np.bool_)
         for group in filter(None, [*alone, together]):
-            self._search(values, group)
+            self._search(values, group, is_marked)
+        return is_marked
 
-    def _search(self, values: pa.Array, fields: Sequence[_Field]) -> None:
-        suspects = values
+    def _search(self, values: pa.Array, fields: Sequence[_Field], is_marked: np.ndarray) -> None:
+        is_suspect = ~is_marked
         # If most rows have a NULL, copying those costs more than searching all.
         if len(fields) == 1 or sum(field.cells.null_count for field in fields) < len(values):
             has_null = np.zeros(len(values), np.bool_)
             for field in fields:
                 has_null[field.rows[np.asarray(field.cells.is_null())]] = True
-            suspects = values.filter(has_null)
+            is_suspect &= has_null
+        rows = np.flatnonzero(is_suspect)
         names = "|".join(_other_cases(field.path[-1]) for field in fields)
         if len(names) <= _PATTERN_LENGTH_MAX:
-            suspects = suspects.filter(pc.match_substring_regex(suspects, rf'"(?:{names})"\s*:\s*[^n\s]'))
-        if not len(suspects):
+            suspects = values if len(rows) == len(values) else values.take(rows)
+            matches = pc.match_substring_regex(suspects, rf'"(?:{names})"\s*:\s*[^n\s]')
+            rows = rows[np.asarray(matches.fill_null(fill_value=False))]
+        if not len(rows):
             return
         if len(fields) == 1:
-            self._confirm(suspects, fields[0].path)
+            path = fields[0].path
+            self._matched.add(path)
+            objects = (load_object(value or b"") for value in values.take(rows).to_pylist())
+            is_marked[rows] = [_other_spelling_at(found, path) is not None for found in objects]
             return
         middle = len(fields) // 2
-        self._search(values, fields[:middle])
-        self._search(values, fields[middle:])
+        self._search(values, fields[:middle], is_marked)
+        self._search(values, fields[middle:], is_marked)
 
-    def _confirm(self, suspects: pa.Array, path: FieldPath) -> None:
-        self._matched.add(path)
-        for value in suspects.drop_null():
-            if other := next(_spellings_in(load_object(value.as_py()), path), None):
-                self._found[path] = other
-                return
+
+def first_other_spelling(value: Json, schema: pa.Schema) -> tuple[FieldPath, str] | None:
+    """Return the first column that one value spells in another case, and the value's name for it."""
+    paths = (path for field in schema for path in _paths((field.name,), field.type))
+    return next(((path, other) for path in paths if (other := _other_spelling_at(value, path))), None)
+
+
+def values_at(value: Json, path: FieldPath) -> Iterator[Json]:
+    """Yield the parts of a value to which a path leads."""
+    if not path:
+        yield value
+    elif path[0] is None:
+        for item in value.values() if isinstance(value, dict) else value if isinstance(value, list) else ():
+            yield from values_at(item, path[1:])
+    elif isinstance(value, dict):
+        yield from values_at(value.get(path[0]), path[1:])
+
+
+def _paths(path: FieldPath, data_type: pa.DataType) -> Iterator[FieldPath]:
+    """Yield the path of each field at or below `path`."""
+    if path[-1] is not None:
+        yield path
+    if pa.types.is_struct(data_type):
+        for field in data_type:
+            yield from _paths((*path, field.name), field.type)
+    elif pa.types.is_nested(data_type):
+        yield from _paths((*path, None), data_type.item_type if pa.types.is_map(data_type) else data_type.value_type)
 
 
 def _fields_with_nulls(path: FieldPath, cells: pa.Array, rows: np.ndarray) -> Iterator[_Field]:
@@ -96,16 +124,15 @@ def _fields_with_nulls(path: FieldPath, cells: pa.Array, rows: np.ndarray) -> It
         yield from _fields_with_nulls((*path, None), items[offsets[0] : offsets[-1]], np.repeat(rows, np.diff(offsets)))
 
 
-def _spellings_in(value: Json, path: FieldPath) -> Iterator[str]:
-    """Yield the other names under which a value has data, in the objects that lack the field at `path`."""
-    name, rest = path[0], path[1:]
-    if name is None:
-        for item in value.values() if isinstance(value, dict) else value if isinstance(value, list) else ():
-            yield from _spellings_in(item, rest)
-    elif isinstance(value, dict) and rest:
-        yield from _spellings_in(value.get(name), rest)
-    elif isinstance(value, dict) and name not in value:
-        yield from (other for other, member in value.items() if other.lower() == name.lower() and has_data(member))
+def _other_spelling_at(value: Json, path: FieldPath) -> str | None:
+    """Return another name under which a value has data, in an object that lacks the field at `path`."""
+    name = str(path[-1])
+    for members in values_at(value, path[:-1]):
+        if isinstance(members, dict) and name not in members:
+            for other, member in members.items():
+                if other.lower() == name.lower() and has_data(member):
+                    return other
+    return None
 
 
 @lru_cache(maxsize=65_536)

@@ -1,20 +1,16 @@
-"""Words the errors and the warning about a field whose name differs from a column's only in letter case.
+"""Words the errors and the explanation about a field whose name differs from a column's only in letter case.
 
 Spark and the table formats ignore the case of names, so `total` and `Total` cannot both be columns. The decoders do
 not join them either, because some feeds use `t` and `T` for different things. Only the user knows which is meant.
 """
 
-from collections.abc import Sequence
 from typing import Final, TypeAlias
 
 from exactlog.pipeline.typed.value_schema import ValueSchemaError
 
 FieldPath: TypeAlias = tuple[str | None, ...]
 """The names that lead from a value to one of its fields. None stands for each item of an array or a map."""
-OtherSpellings: TypeAlias = dict[FieldPath, str]
-"""The columns that were NULL although a value had data under the name in another case, each with that name."""
 
-_NAMED_MAX: Final = 20
 _GUIDE: Final = "To continue an existing table, see 'Names in another case' in docs/reference/typed-values.md."
 
 
@@ -26,14 +22,11 @@ def two_spellings_error(path: FieldPath, other: str) -> ValueSchemaError:
     )
 
 
-def spellings_warning(found: Sequence[tuple[FieldPath, str]]) -> str:
-    """Word one warning for some items of `OtherSpellings`."""
-    pairs = [f"{_shown((*path[:-1], other))} instead of {_shown(path)}" for path, other in found[:_NAMED_MAX]]
-    if len(found) > _NAMED_MAX:
-        pairs.append(f"and {len(found) - _NAMED_MAX} more such fields")
+def other_spelling_reason(path: FieldPath, other: str) -> str:
+    """Say why a value is corrupt that has data under the name `other`, and lacks the column at `path`."""
     return (
-        f"some values have {', '.join(pairs)}. Names are case-sensitive, so the column is NULL in those rows. "
-        f"{_how_to_keep_both(*found[0])}"
+        f"field {_shown(path)} has no value, because the record spells it {other!r}; names are case-sensitive, so "
+        "correct the DDL, or see 'Names in another case' in docs/typed-values.md to keep both"
     )
 
 

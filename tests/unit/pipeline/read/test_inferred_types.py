@@ -142,7 +142,7 @@ def test_inference_reads_the_requested_offsets_or_all_if_a_stream_may_resume_ear
     ],
     ids=["skipped", "repeated", "too early", "too late", "after the gap", "skipped midnight", "repeated midnight"],
 )
-def test_inferred_type_of_a_time_can_be_read(broker, options, write, zone, text, expected):
+def test_inferred_type_of_a_time_can_be_read(broker, options, write, *, zone, text, expected):
     write(b'{"at":"01.02.2024 10:00"}', json.dumps({"at": text}).encode())
     notation = {"timestamp_format": "dd.MM.yyyy HH:mm", "time_zone": zone}
 

@@ -9,7 +9,6 @@ from msgspec import Struct
 from exactlog.pipeline.export.columns.names import DATE, DECODED_KEY, FLAT_NAMES, SOURCE_OP, SOURCE_TIME, flat_name
 from exactlog.pipeline.schema import COLUMNS, arrow_schema, spark_type
 from exactlog.pipeline.typed.registry.plan import RegistryPlan
-from exactlog.pipeline.typed.spellings import OtherSpellings
 from exactlog.pipeline.typed.value_conventions import PLAIN, ValueFormat
 from exactlog.pipeline.typed.value_schema import CORRUPT, CORRUPT_KEY, DDL_HINT, DELETED, ValueSchemaError
 
@@ -80,11 +79,6 @@ class ExportColumns(Struct, frozen=True, dict=True):
     def arrow_schema(self) -> "pa.Schema":
         """The written columns, for Arrow."""
         return arrow_schema(self.written_type)
-
-    @cached_property
-    def other_spellings(self) -> OtherSpellings:
-        """The names in another case that `decode` has met. Each task has its own."""
-        return {}
 
     def name_of(self, name: str) -> str:
         """Return the written name of a column of the log, or of `DATE`."""
@@ -195,7 +189,6 @@ class ExportColumns(Struct, frozen=True, dict=True):
             self.value_format,
             is_inferred=self.is_inferred,
             registry=self.value_registry,
-            spellings=self.other_spellings,
         )
 
 

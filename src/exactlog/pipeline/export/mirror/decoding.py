@@ -77,7 +77,6 @@ class _VersionDecoder:
             columns.value_format,
             is_inferred=columns.is_inferred,
             registry=columns.value_registry,
-            spellings=columns.other_spellings,
         )
 
     def decode(self, records: pa.RecordBatch) -> TypedRows:

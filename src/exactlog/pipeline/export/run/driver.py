@@ -66,7 +66,6 @@ from exactlog.pipeline.read.path_source import PathSource
 from exactlog.pipeline.read.source import Slice
 from exactlog.pipeline.read.stream_source import open_stream_source
 from exactlog.pipeline.tasks import SparkTasks, collect_results
-from exactlog.pipeline.typed.spellings import spellings_warning
 from exactlog.pipeline.typed.value_schema import (
     corrupt_message,
     corruption_cause,
@@ -348,7 +347,6 @@ class Export:
         self._raw_reads.probe(self._source, work.slices)
         files, counts = self._write(work.slices)
         self._check_read(work, files)
-        self._warn_of_spellings(counts)  # Before the commit, because no later run reads these records again.
         files = self._with_applicable_events(files)
         self._commit(files, work.reached, is_last=is_last)
         self._tally.add_wave(files, counts, work.reached)
@@ -372,11 +370,6 @@ class Export:
     def _warn_once(self, message: str) -> None:
         if self._tally.is_new_warning(message):
             _log.warning("%s", message)
-
-    def _warn_of_spellings(self, counts: Sequence[RecordCounts | WrittenFile]) -> None:
-        found = {path: other for each in counts for path, other in each.other_spellings.items()}
-        if new := [(path, other) for path, other in found.items() if self._tally.is_new_warning(f"spelling {path}")]:
-            _log.warning("in the export to %s, %s", self._tally.target, spellings_warning(new))
 
     def _count_incomplete_rows(self, count: int) -> None:
         self._tally.corrupt += count

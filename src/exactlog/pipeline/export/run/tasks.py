@@ -15,7 +15,6 @@ from exactlog.pipeline.export.table.partitioning import mark_unfit_values
 from exactlog.pipeline.read.arrow_rows import read_rows
 from exactlog.pipeline.read.read_options import ReadOptions
 from exactlog.pipeline.read.source import Slice
-from exactlog.pipeline.typed.spellings import OtherSpellings
 from exactlog.pipeline.worker_warnings import warn_from_worker
 
 if TYPE_CHECKING:
@@ -37,7 +36,6 @@ class RecordCounts(msgspec.Struct):
     row_counts: Counter[str] = msgspec.field(default_factory=Counter)
     corrupt_count: int = 0
     corrupt_example: str | None = None
-    other_spellings: OtherSpellings = {}
 
 
 def read_slices(
@@ -78,7 +76,6 @@ def write_rows(rows: "Iterable[pa.RecordBatch]", *, layout: FileLayout, columns:
         "corrupt_example": example,
         "events": events.found(),
         "snapshot_marks": tuple(events.snapshot_marks),
-        "other_spellings": columns.other_spellings,
     }
     return [msgspec.structs.replace(file, **found) for file in files]
 

@@ -195,7 +195,7 @@ def _build_rows(
     inputs: Iterable[pa.RecordBatch], *, read: Reader, columns: ExportColumns, totals: "Accumulator[_CountsByTask]"
 ) -> Iterator[pa.RecordBatch]:
     """Yield the input of the transform. Corrupt values are counted here, because a filter would hide them."""
-    counts = RecordCounts(other_spellings=columns.other_spellings)
+    counts = RecordCounts()
     with preserve_hints():
         for records in map(in_utc, read(inputs)):
             if not counts.row_counts:  # Spark sends the accumulator, with these counts, when the task ends.

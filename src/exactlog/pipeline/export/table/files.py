@@ -25,7 +25,6 @@ from exactlog.pipeline.export.table.periods import Period, with_periods
 from exactlog.pipeline.export.table.rules import require_not_null
 from exactlog.pipeline.export.table.snapshot_marks import SnapshotMark
 from exactlog.pipeline.locations import Location, StorageError
-from exactlog.pipeline.typed.spellings import OtherSpellings
 from exactlog.pipeline.typed.value_schema import CORRUPT
 from exactlog.storage.fs.sync import sync_descriptor
 
@@ -140,7 +139,6 @@ class WrittenFile(Struct, frozen=True):
         events: the change events of its task that an upsert cannot apply by key.
         snapshot_marks: those among the change events of its task.
         key_sample: some keys of a staging file, each with the size in memory of the rows that it stands for.
-        other_spellings: the columns that its task left NULL, because a value had their name in another case.
     """
 
     path: str
@@ -156,7 +154,6 @@ class WrittenFile(Struct, frozen=True):
     events: tuple[TableEvent, ...] = ()
     snapshot_marks: tuple[SnapshotMark, ...] = ()
     key_sample: tuple[tuple[bytes, int], ...] = ()
-    other_spellings: OtherSpellings = {}
 
     def as_stored(self) -> StoredFile:
         return StoredFile(

@@ -18,14 +18,15 @@ from exactlog.pipeline.typed.advice import shortened
 from exactlog.pipeline.typed.cells import MISFITS, CellRules
 from exactlog.pipeline.typed.debezium import EVENT_FACTS, ChosenRow, choose_row
 from exactlog.pipeline.typed.decode import convert_cells
-from exactlog.pipeline.typed.json_objects import by_halves
+from exactlog.pipeline.typed.json_objects import by_halves, has_data
 from exactlog.pipeline.typed.json_rows import JsonRows, Rows, no_column_reason
 from exactlog.pipeline.typed.registry.columns import WRAPPER, missing_fields, row_type
 from exactlog.pipeline.typed.registry.fast_paths import fast_path
 from exactlog.pipeline.typed.registry.plan import RegistryPlan
-from exactlog.pipeline.typed.registry.raw_cells import RawCells
+from exactlog.pipeline.typed.registry.raw_cells import OtherSpelling, RawCells
 from exactlog.pipeline.typed.registry.raw_columns import convert_member
-from exactlog.pipeline.typed.spellings import OtherSpellings
+from exactlog.pipeline.typed.spelling_search import values_at
+from exactlog.pipeline.typed.spellings import other_spelling_reason
 from exactlog.pipeline.typed.value_conventions import ValueFormat
 from exactlog.schemas.values.resolver import Framed, Resolver, UnknownIdError, WriterName, has_schema_id
 from exactlog.schemas.values.value_types import Record, Scalar
@@ -87,7 +88,6 @@ class FramedDecoder:
     Args:
         is_derived: whether the schema came from the registry. Otherwise content without a schema id is read as JSON.
         marks_unknown: whether content is corrupt if it has a field that the schema lacks.
-        spellings: receives the dropped fields that have a column's name in another case.
 
     Attributes:
         dropped: the fields that the writers' schemas had and the planned columns lack.
@@ -102,15 +102,11 @@ class FramedDecoder:
         is_key: bool,
         is_derived: bool,
         marks_unknown: bool = False,
-        spellings: OtherSpellings | None = None,
     ) -> None:
         self.dropped: dict[str, None] = {}
         self._schema, self._cells = schema, RawCells(CellRules(value_format, is_exact=is_derived))
         self._resolver, self._planned = Resolver(plan.open_lookup().find), plan.key if is_key else plan.value
-        self._json = JsonRows(
-            schema, value_format, is_inferred=is_derived, marks_unknown=marks_unknown, spellings=spellings
-        )
-        self._spellings = {} if spellings is None else spellings
+        self._json = JsonRows(schema, value_format, is_inferred=is_derived, marks_unknown=marks_unknown)
         self._takes_plain_json, self._marks_unknown = not is_derived, marks_unknown
         self._is_key, self._unwraps = is_key, value_format.unwrap is not None
         self._decoders: dict[WriterName, PayloadDecoder] = {}
@@ -154,8 +150,6 @@ class FramedDecoder:
             if writer.format != "JSON":
                 binary = _BinaryDecoder(writer, self._schema, self._cells, self._planned)
                 self._decoders[framed.name] = _Marked(binary, missing) if missing and self._marks_unknown else binary
-                if row is not None and not self._marks_unknown:
-                    self._spellings.update(self._cells.other_spellings(row, pa.struct(self._schema), self._planned))
             else:
                 self._decoders[framed.name] = _Wrapped(self._json) if row and row.names == WRAPPER else self._json
         return self._decoders[framed.name]
@@ -194,7 +188,9 @@ class _BinaryDecoder:
         self._unwraps = cells.rules.format.unwrap is not None
         self._row = row_type(writer.type, unwraps=self._unwraps)
         self._members = cells.members(self._row or Record(), list(schema), planned)
-        self._fast = None if self._unwraps else fast_path(writer)
+        self._spellings = list(cells.other_spellings(self._row or Record(), pa.struct(schema), planned))
+        # Only Python finds out which rows have data in a field with another spelling.
+        self._fast = None if self._unwraps or self._spellings else fast_path(writer)
 
     def rows(self, values: pa.Array) -> Rows:
         ranges = [(values, None)] if self._fast is None else by_halves(values, self._fast)
@@ -213,7 +209,12 @@ class _BinaryDecoder:
                 has_nanos = written is not None and isinstance(written.type, Scalar) and written.type.unit == 1
                 advice = "; to drop digits below a microsecond, pass --timestamp-format epoch-micros" * has_nanos
                 return f"{shown} (field {field.name} does not fit its column{advice})"
+        if spelling := self._other_spelling(raw):
+            return f"{shown} ({other_spelling_reason(spelling.column, str(spelling.written[-1]))})"
         return f"{shown} ({raw.facts.unsent_reason})" if raw.facts.unsent else shown
+
+    def _other_spelling(self, raw: ChosenRow) -> OtherSpelling | None:
+        return next((each for each in self._spellings if any(map(has_data, values_at(raw.row, each.written)))), None)
 
     def _read(self, payload: bytes) -> ChosenRow:
         try:
@@ -231,6 +232,8 @@ class _BinaryDecoder:
     def _with_python(self, payloads: pa.Array) -> Rows:
         raws = [self._read(payload) for payload in payloads.to_pylist()]
         is_corrupt = np.array([raw.problem is not None for raw in raws], np.bool_)
+        if self._spellings:
+            is_corrupt |= np.array([self._other_spelling(raw) is not None for raw in raws], np.bool_)
         rows = [raw.row for raw in raws if raw.row is not None]
         has_row = np.array([raw.row is not None for raw in raws], np.bool_)
         columns = []

@@ -50,6 +50,16 @@ class Member(NamedTuple):
     convert: Convert
 
 
+class OtherSpelling(NamedTuple):
+    """The path of a column, and that of the writer's field whose name differs only in letter case."""
+
+    column: FieldPath
+    written: FieldPath
+
+    def below(self, column: str | None, written: str | None) -> "OtherSpelling":
+        return OtherSpelling((column, *self.column), (written, *self.written))
+
+
 class RawCells:
     """Builds converters. Their `wanted` argument is the planned column, which has the aliases, numbers and defaults."""
 
@@ -65,22 +75,22 @@ class RawCells:
         return [self._member(record, target, planned.get(target.name), names, numbers) for target in targets]
 
     def other_spellings(
-        self, written: ValueType, target: pa.DataType, wanted: ValueType | None, path: FieldPath = ()
-    ) -> Iterator[tuple[FieldPath, str]]:
-        """Yield each column that a writer's type has only in another letter case, with the writer's name for it."""
+        self, written: ValueType, target: pa.DataType, wanted: ValueType | None
+    ) -> Iterator[OtherSpelling]:
+        """Yield each column that a writer's type has only in another letter case."""
         item = wanted.item if isinstance(wanted, ListOf | MapOf) else None
         if isinstance(written, ListOf) and pa.types.is_list(target):
-            yield from self.other_spellings(written.item, target.value_type, item, (*path, None))
+            yield from (each.below(None, None) for each in self.other_spellings(written.item, target.value_type, item))
         elif isinstance(written, MapOf) and pa.types.is_map(target):
-            yield from self.other_spellings(written.item, target.item_type, item, (*path, None))
+            yield from (each.below(None, None) for each in self.other_spellings(written.item, target.item_type, item))
         elif isinstance(written, Record) and pa.types.is_struct(target):
             names = {field.name.lower(): field.name for field in written.fields}
             for column, member in zip(target, self.members(written, list(target), wanted), strict=True):
-                inner = (*path, column.name)
                 if member.written is not None:
-                    yield from self.other_spellings(member.written.type, column.type, member.wanted, inner)
+                    inner = self.other_spellings(member.written.type, column.type, member.wanted)
+                    yield from (each.below(column.name, member.written.name) for each in inner)
                 elif (other := names.get(column.name.lower(), column.name)) != column.name:
-                    yield inner, other
+                    yield OtherSpelling((column.name,), (other,))
 
     def _member(
         self,
