@@ -238,3 +238,24 @@ def test_empty_data_directory_has_an_empty_profile(spark, tmp_path):
     with Broker(data_dir=tmp_path / "empty"):
         pass
     assert profile(spark, path=tmp_path / "empty").count() == 0
+
+
+@pytest.mark.parametrize("kind", ["path", "bootstrap"])
+def test_open_transaction_blocks_only_the_view_of_its_topic(spark, broker, kind, caplog):
+    where = {"path": broker.data_dir} if kind == "path" else {"bootstrap": broker.bootstrap_servers}
+    broker.produce("free", {"id": 1})
+    writer = BrokerWriter(broker, "orders")
+    writer.plain(b'{"id": 1}')
+    writer.write(1, b"open")
+    writer.plain(b'{"id": 2, "note": "new"}')
+
+    register_tables(spark, **where, prefix="t8_", value_schema="infer", options={"waitForTransactions": "0s"})
+
+    assert spark.table("t8_free").count() == 1
+    assert "view t8_orders waits" in caplog.text
+    with pytest.raises(PySparkException) as raised:
+        spark.table("t8_orders").count()
+    assert explain(raised.value).code == "open-transaction"
+    writer.abort(1)
+    rows = spark.sql("SELECT id, _corrupt_record IS NOT NULL FROM t8_orders").collect()
+    assert sorted(map(tuple, rows)) == [(1, False), (2, True)]

@@ -18,7 +18,7 @@ from exactlog.pipeline.connection import Connection
 from exactlog.pipeline.errors import InvalidOptionError, explain
 from exactlog.pipeline.jobs.partition_profile import COUNTS, COUNTS_DDL, CountedSlice, count_slices
 from exactlog.pipeline.read.backup_source import choose_cut
-from exactlog.pipeline.read.hidden_records import batch_extents
+from exactlog.pipeline.read.hidden_records import batch_extents, independent_extents
 from exactlog.pipeline.read.library_topics import find_journals
 from exactlog.pipeline.read.lost_records import GuardedSource
 from exactlog.pipeline.read.planning import plan_tasks
@@ -103,7 +103,8 @@ def register_tables(
     """Register a temporary view for each topic, and return the view names by topic.
 
     A view shows the records that were readable when it was registered, so that queries agree with each other. Call
-    `refresh()` on the result to see newer records.
+    `refresh()` on the result to see newer records. If an open transaction hides records in only some of the topics,
+    each of their views waits in its first query, and shows the records that are readable then.
 
     A view has the topic's name, with `_` for each character other than a letter, a digit or `_` (`order.events` becomes
     `order_events`). A name that would start with a digit gets the prefix `t_`. If names collide, ignoring case, the
@@ -131,7 +132,7 @@ def register_tables(
     def register() -> dict[str, str]:
         given = dict(options or {}) | options_of_log(path, bootstrap, topics) | ValueFormat(**value_format).options()
         names = view_names(list_topics(given), prefix=prefix)
-        create_views(spark, given, names, value_schema)
+        create_views(spark, given, names, value_schema, are_independent=True)
         return names
 
     return RegisteredTables(register)
@@ -151,11 +152,13 @@ def create_views(
     value_schema: str | Mapping[str, str] | None,
     *,
     finish: "Callable[[DataFrame, str], DataFrame]" = lambda rows, _: rows,
+    are_independent: bool = False,
 ) -> dict[str, ReadOptions]:
     """Create a view for each topic in `names`, as `register_tables` documents. Return the options of the typed ones.
 
     Args:
         finish: returns the view, given its rows and its name.
+        are_independent: whether a view may stay unused, so that an open transaction must block only its topic's view.
     """
     zoneless = parse_read_options(options).zoneless_times
     if zoneless and (warning := zone_warning(str(spark.conf.get(SESSION_ZONE)), zoneless)):
@@ -166,15 +169,21 @@ def create_views(
         value_schema = parsed.value_format.implied_schema
     typed = {}
     with closing(open_source(parsed)) as source:
-        extents = batch_extents(source, parsed)
+        extents, blocked = (
+            independent_extents(source, parsed) if are_independent else (batch_extents(source, parsed), {})
+        )
         journals = find_journals(source, extents, _log.warning) if parsed.unwraps_journals else {}
     shared = {name: value for name, value in options.items() if name.lower() not in _SET_FOR_EACH_VIEW}
+    waits = {name: value for name, value in options.items() if name.lower() == "waitfortransactions"}
     try:
         for topic, name in names.items():
             of_topic = {each: extent for each, extent in extents.items() if each.topic == topic}
             schema = value_schema.get(topic) if isinstance(value_schema, Mapping) else value_schema
             own = {"subscribe" if parsed.has_kafka_columns else "topics": topic}
             own[VIEW_EXTENTS] = msgspec.json.encode(list(of_topic.items())).decode()
+            if topic in blocked:
+                _log.warning("view %s waits in its first query, because %s", name, blocked[topic])
+                own |= waits | {VIEW_EXTENTS: ""}
             read = replace(parsed, topics=(topic,), value_schema=schema or parsed.value_schema)
             # A topic without any record yet gets the columns of events, unless the registry may know its fields.
             is_unwrapped = journals.get(topic, read.unwraps_journals and not read.registry_parts)
@@ -184,6 +193,8 @@ def create_views(
             schema, stated = _registered(read)
             if is_inferred(schema):
                 schema = _infer(spark, read, of_topic)
+                # DDL would drop the new fields of hidden records, and convert their values without a mark.
+                schema = INFER if schema and topic in blocked else schema
             if schema:
                 own |= {"valueSchema": schema, **stated.options()}
                 typed[topic] = parse_read_options(shared | own)

@@ -151,7 +151,7 @@ class BatchScan:
 
     def _extents(self, source: BrokerSource | PathSource, options: ReadOptions) -> Mapping[TopicPartition, Extent]:
         view = options.view_extents
-        extents = batch_extents(source, options) if view is None else _view_extents(source, view)
+        extents = _view_extents(source, view) if view else batch_extents(source, options)
         if not isinstance(source, PathSource):
             return extents_since(source, bounded_extents(options, extents, source), options)
         if isinstance(version := options.starting_version, int) and version:  # Version 0 means earliest.

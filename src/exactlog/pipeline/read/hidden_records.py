@@ -9,10 +9,13 @@ each short one ends within the wait, and later ones hide only later records.
 """
 
 import time
+from collections import Counter
 from collections.abc import Callable, Mapping
 from contextlib import closing
+from itertools import groupby
 from typing import Final
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from exactlog.core.model.ids import TopicPartition
@@ -29,13 +32,36 @@ from exactlog.pipeline.read.source_factory import open_source
 
 _WAIT_MS: Final = 60_000
 """The default transaction timeout of Kafka's clients, after which the broker aborts an abandoned transaction."""
-_WAIT_BEFORE_WARNING_MS: Final = 5_000
+_SHORT_WAIT_MS: Final = 5_000
 _POLL_S: Final = 0.1
 _POLL_S_MAX: Final = 2.0
 _IDLE_MS: Final = 60_000
 _OPTION: Final = "wait_for_transactions (--wait-for-transactions)"
 
+COUNTED_OFFSETS_MAX: Final = 100_000
+"""How many offsets of a partition are fetched only to count their records."""
+
 Extents = Mapping[TopicPartition, Extent]
+
+
+class OpenTransaction(Struct, frozen=True):
+    """The oldest open transaction of a partition, which hides the records that other writers have committed since.
+
+    Attributes:
+        offset: its first offset.
+        producer_id: None if the partition no longer has its first batch.
+        transactional_id: None unless a broker lets this user describe the transaction.
+        unread: the number of committed records after `offset`.
+        unread_is_exact: False if there were too many offsets to count, so that `unread` is an upper bound.
+    """
+
+    topic: str
+    partition: int
+    offset: int
+    producer_id: int | None
+    transactional_id: str | None
+    unread: int
+    unread_is_exact: bool
 
 
 def complete_extents(
@@ -52,45 +78,86 @@ def complete_extents(
     Raises:
         OpenTransactionError: records are still hidden after the wait.
     """
-    extents = load()
-    if not _is_checked(options):
-        return extents
-    log_ends = source.log_ends(extents)
-    if all(extents[name].end_offset >= end for name, end in log_ends.items()):
-        return extents
     wait_ms = options.transaction_wait_ms
     is_default = wait_ms is None
     if wait_ms is None:
-        wait_ms = _WAIT_MS if warn is None else _WAIT_BEFORE_WARNING_MS
+        wait_ms = _WAIT_MS if warn is None else _SHORT_WAIT_MS
     began = time.monotonic()
-    deadline = began + wait_ms / 1000
-    pause_s = _POLL_S
-    with closing(_Tails(options, log_ends)) as tails:
-        # These extents are newer than the log ends, so only a transaction can keep them below those.
-        while blocked := tails.blocked(extents := load()):
-            left_s = deadline - time.monotonic()
-            if left_s <= 0 or (is_default and _is_idle(source, blocked)):
-                problem = tails.describe(blocked, extents)
-                if warn is None or not is_default:
-                    raise _incomplete(problem, waited_s=time.monotonic() - began)
-                warn(f"this read is incomplete: {problem}. To wait longer and then fail, set {_OPTION}, such as 15m.")
-                break
-            time.sleep(min(pause_s, left_s))
-            pause_s = min(1.5 * pause_s, _POLL_S_MAX)
+    extents, problems = _awaited(source, options, load, wait_ms)
+    if problems:
+        first, *others = problems.values()
+        problem = f"{first}, and {len(others)} more topic(s) are blocked too" if others else first
+        if warn is None or not is_default:
+            raise _incomplete(problem, waited_s=time.monotonic() - began)
+        warn(f"this read is incomplete: {problem}. To wait longer and then fail, set {_OPTION}, such as 15m.")
     return extents
 
 
 def batch_extents(source: BrokerSource | PathSource, options: ReadOptions) -> Extents:
     """Return the `complete_extents` of a read that does not resume at their end."""
-    load = source.extents_at_one_moment if isinstance(source, PathSource) else source.extents
-    return complete_extents(source, options, load)
+    return complete_extents(source, options, _batch_loader(source))
 
 
-def _is_checked(options: ReadOptions) -> bool:
+def independent_extents(source: BrokerSource | PathSource, options: ReadOptions) -> tuple[Extents, Mapping[str, str]]:
+    """Return the extents of topics that are read separately, and why each blocked topic is incomplete.
+
+    It waits briefly, so that one topic does not hold up the others. If all are blocked, it acts as `batch_extents`.
+    """
+    wait_ms = _WAIT_MS if options.transaction_wait_ms is None else options.transaction_wait_ms
+    extents, problems = _awaited(source, options, _batch_loader(source), min(wait_ms, _SHORT_WAIT_MS))
+    if problems and all(name.topic in problems for name in extents):
+        return batch_extents(source, options), {}
+    return extents, problems
+
+
+def open_transactions(
+    source: BrokerSource | PathSource, options: ReadOptions, extents: Extents
+) -> list[OpenTransaction]:
+    """List the transactions at the ends of some extents that hide committed records, without waiting."""
+    if not _reads_committed_present(options):
+        return []
+    log_ends = source.log_ends(extents)
+    short = [name for name, end in sorted(log_ends.items()) if extents[name].end_offset < end]
+    if not short:
+        return []
+    with closing(_Tails(options, log_ends)) as tails:
+        found = [tails.count(name, extents[name].end_offset) for name in short]
+    return [each for each in found if each.unread]
+
+
+def _batch_loader(source: BrokerSource | PathSource) -> Callable[[], Extents]:
+    return source.extents_at_one_moment if isinstance(source, PathSource) else source.extents
+
+
+def _awaited(
+    source: BrokerSource | PathSource, options: ReadOptions, load: Callable[[], Extents], wait_ms: int
+) -> tuple[Extents, dict[str, str]]:
+    """Wait for hidden records. Return the last extents, and a description for each topic that is still blocked."""
+    extents = load()
+    if not (options.waits_for_transactions and _reads_committed_present(options)):
+        return extents, {}
+    log_ends = source.log_ends(extents)
+    if all(extents[name].end_offset >= end for name, end in log_ends.items()):
+        return extents, {}
+    deadline = time.monotonic() + wait_ms / 1000
+    pause_s = _POLL_S
+    with closing(_Tails(options, log_ends)) as tails:
+        # These extents are newer than the log ends, so only a transaction can keep them below those.
+        while blocked := tails.blocked(extents := load()):
+            left_s = deadline - time.monotonic()
+            if left_s <= 0 or (options.transaction_wait_ms is None and _is_idle(source, blocked)):
+                by_topic = groupby(sorted(blocked), lambda name: name.topic)
+                return extents, {topic: tails.describe(list(names), extents) for topic, names in by_topic}
+            time.sleep(min(pause_s, left_s))
+            pause_s = min(1.5 * pause_s, _POLL_S_MAX)
+    return extents, {}
+
+
+def _reads_committed_present(options: ReadOptions) -> bool:
     """Return whether the read is of the committed present. No wait changes a past version or a backup's cut."""
     past = (options.version_as_of, options.timestamp_as_of_ms, options.ending_version)
     is_present = all(each is None for each in past) and not options.reads_backup
-    return is_present and options.waits_for_transactions and options.isolation is IsolationLevel.READ_COMMITTED
+    return is_present and options.isolation is IsolationLevel.READ_COMMITTED
 
 
 def _is_idle(source: BrokerSource | PathSource, blocked: list[TopicPartition]) -> bool:
@@ -143,18 +210,45 @@ class _Tails:
     def describe(self, blocked: list[TopicPartition], extents: Extents) -> str:
         name = blocked[0]
         offset = extents[name].stable_offset
-        first = next(self._batches(self._tail(name, offset)), None)
-        writer = "another writer"
-        if first is not None and first.header.is_transactional:
-            writer = f"producer {first.header.producer_id}"
-            if isinstance(self._source, BrokerSource):
-                transactional_id = self._source.transactional_id(first.header.producer_id)
-                writer = writer if transactional_id is None else repr(transactional_id)
+        producer_id, transactional_id = self._writer_at(name, offset)
+        writer = "another writer" if producer_id is None else f"producer {producer_id}"
+        writer = writer if transactional_id is None else repr(transactional_id)
         others = f", and {len(blocked) - 1} more partition(s) are blocked too" if blocked[1:] else ""
         return (
             f"an open transaction of {writer} hides committed records after offset {offset} of topic {name.topic}, "
             f"partition {name.partition}{others}"
         )
+
+    def count(self, name: TopicPartition, offset: int) -> OpenTransaction:
+        """Count the committed records from the start of an open transaction on. Only markers show which those are."""
+        self._extents = self._extents or self._source.extents()
+        tail = self._tail(name, offset)
+        counted = replace(tail, end_offset=min(tail.end_offset, offset + COUNTED_OFFSETS_MAX))
+        unread = 0
+        unmarked: Counter[int] = Counter()  # the records of each producer's current transaction
+        for batch in self._batches(counted):
+            header = batch.header
+            if header.is_control:
+                ended = unmarked.pop(header.producer_id, 0)
+                unread += ended if is_commit(batch) else 0
+            elif header.is_transactional:
+                unmarked[header.producer_id] += header.record_count
+            else:
+                unread += header.record_count
+        if left := tail.end_offset - counted.end_offset:
+            unread += left + unmarked.total()
+        producer_id, transactional_id = self._writer_at(name, offset) if unread else (None, None)
+        return OpenTransaction(*name, offset, producer_id, transactional_id, unread, unread_is_exact=not left)
+
+    def _writer_at(self, name: TopicPartition, offset: int) -> tuple[int | None, str | None]:
+        """Return the producer id and the transactional id of the transaction at an offset, if they are known."""
+        first = next(self._batches(self._tail(name, offset)), None)
+        if first is None or not first.header.is_transactional:
+            return None, None
+        producer_id = first.header.producer_id
+        return producer_id, self._source.transactional_id(producer_id) if isinstance(
+            self._source, BrokerSource
+        ) else None
 
     def _tail(self, name: TopicPartition, start_offset: int) -> Slice:
         extent = self._extents[name]

@@ -392,7 +392,9 @@ def _inferred_ddl(options: ReadOptions, *, is_batch: bool) -> str:
     from exactlog.pipeline.typed.shapes import fields_ddl  # noqa: PLC0415
 
     # The records that an open transaction hides may have other types, but a stream must not wait for them here.
-    waits = options.waits_for_transactions and (is_batch or options.transaction_wait_ms is not None)
+    # Nor must a view, whose registration would hold up the other views.
+    is_requested = options.transaction_wait_ms is not None and options.view_extents is None
+    waits = options.waits_for_transactions and (is_batch or is_requested)
     options = replace(options, waits_for_transactions=waits, starting_version=None)
     ddl = fields_ddl(all_fields(options), unknown="string")
     if not ddl and not options.unwraps_journals and not is_empty(options):
