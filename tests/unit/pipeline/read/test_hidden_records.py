@@ -1,17 +1,24 @@
 """A batch read behind an open transaction waits, and then fails."""
 
 import time
+from contextlib import closing
 from datetime import timedelta
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
 from confluent_kafka import Producer
 
-from exactlog.pipeline import Connection, export_parquet, read_arrow, register_tables
+from exactlog.errors import UnavailableError
+from exactlog.pipeline import Connection, export_parquet, export_topics, read_arrow, register_tables
 from exactlog.pipeline.data_source import ExactlogDataSource
 from exactlog.pipeline.errors import InvalidOptionError, OpenTransactionError
+from exactlog.pipeline.export.run import unread
 from exactlog.pipeline.read import hidden_records
 from exactlog.pipeline.read.batch_reader import BatchReader
+from exactlog.pipeline.read.hidden_records import OpenTransaction
+from exactlog.pipeline.read.read_options import options_of_log, parse_read_options
+from exactlog.pipeline.read.source_factory import open_source
 from exactlog.testing import Broker
 from tests.security.least_privilege import grant, new_name, properties, secured_broker
 from tests.support.spark_in_process import SparkInProcess
@@ -95,6 +102,77 @@ def test_export_warns_of_a_hidden_record_and_gets_it_in_its_next_run(log, writer
     second = export_parquet(SparkInProcess(), **log, target=tmp_path / "table")
 
     assert (first.rows, second.rows, caplog.text.count("this read is incomplete")) == (1, 1, 1)
+    assert [(each.offset_lag, each.unread, each.unread_is_exact) for each in (first, second)] == [
+        (0, 1, True),
+        (0, 0, True),
+    ]
+    assert first.open_transactions == (OpenTransaction(log["topics"][0], 1, 1, 7, None, 1, unread_is_exact=True),)
+    assert second.open_transactions == ()
+
+
+def test_export_counts_only_committed_records_as_unread(log, writer, tmp_path):
+    export = partial(export_parquet, SparkInProcess(), **log, target=tmp_path / "table", wait_for_transactions=False)
+    writer.write(8, b"aborted")
+    writer.abort(8)
+    writer.write(9, b"committed later")
+    before = export()
+    writer.commit(9)
+    writer.plain(b"hidden")
+
+    assert (before.unread, before.open_transactions, export().unread) == (0, (), 2)
+
+
+def test_export_bounds_the_unread_records_of_a_long_tail(log, writer, tmp_path, monkeypatch):
+    monkeypatch.setattr(hidden_records, "COUNTED_OFFSETS_MAX", 2)
+    for _ in range(3):
+        writer.plain(b"hidden")
+
+    report = export_parquet(SparkInProcess(), **log, target=tmp_path / "table")
+
+    assert (report.unread, report.unread_is_exact) == (4, False)
+
+
+def test_stopped_export_counts_its_backlog_without_markers(log, writer, tmp_path):
+    writer.commit(7)
+
+    report = export_parquet(SparkInProcess(), **log, target=tmp_path / "table", is_stopping=lambda: True)
+
+    assert (report.rows, report.offset_lag, report.unread) == (0, 3, 2)
+
+
+def test_following_export_and_export_of_many_topics_report_unread_records(log, writer, tmp_path):
+    writer.plain(b"hidden")
+    (topic,), table = log.pop("topics"), tmp_path / "table"
+    waves = []
+    stop = {"progress": waves.append, "is_stopping": lambda: any("wave 1 of" in each for each in waves)}
+
+    followed = export_parquet(SparkInProcess(), **log, topics=[topic], target=table, follow=True, **stop)
+    many = export_topics(SparkInProcess(), **log, pattern=topic, target=tmp_path / "all", kind="parquet")
+
+    assert (followed.rows, followed.unread, many.tables[0].unread) == (1, 1, 1)
+
+
+def test_export_that_cannot_count_keeps_its_rows_and_reports_unread_as_unknown(log, writer, tmp_path, monkeypatch):
+    def unreachable(*_):
+        raise UnavailableError("no broker responds")
+
+    monkeypatch.setattr(unread, "open_transactions", unreachable)
+
+    report = export_parquet(SparkInProcess(), **log, target=tmp_path / "table")
+
+    assert (report.rows, report.unread, report.unread_is_exact) == (1, None, False)
+
+
+def test_separate_topics_wait_briefly_and_only_the_blocked_one_is_named(broker, log, writer, waits):
+    other = new_name()
+    broker.produce(other, "x")
+    writer.plain(b"hidden")
+    options = parse_read_options(options_of_log(log.get("path"), log.get("bootstrap"), [*log["topics"], other]))
+
+    with closing(open_source(options)) as source:
+        _, blocked = hidden_records.independent_extents(source, options)
+
+    assert (list(blocked), waits.waited_s) == (log["topics"], pytest.approx(5))
 
 
 def test_read_with_a_wait_fails_at_a_hidden_transaction(log, writer, waits):
@@ -186,7 +264,7 @@ def test_wait_that_is_not_a_duration_is_rejected(wait):
         read_arrow(bootstrap="127.0.0.1:1", wait_for_transactions=wait)
 
 
-def test_writer_is_named_if_the_user_may_describe_it():
+def test_writer_is_named_if_the_user_may_describe_it(tmp_path):
     with secured_broker() as secured:
         secured.create_topic("orders")
         producer = Producer(properties(secured, "admin") | {"transactional.id": "importer", "log_level": 0})
@@ -201,4 +279,7 @@ def test_writer_is_named_if_the_user_may_describe_it():
         for user, name in [("admin", "'importer'"), ("alice", r"producer \d+")]:
             with pytest.raises(OpenTransactionError, match=f"transaction of {name} hides"):
                 values({"bootstrap": Connection.of(properties(secured, user))}, wait_for_transactions="0s")
+            login = Connection.of(properties(secured, user))
+            report = export_parquet(SparkInProcess(), bootstrap=login, topics=["orders"], target=tmp_path / user)
+            assert report.open_transactions[0].transactional_id == ("importer" if user == "admin" else None)
         producer.abort_transaction(60)

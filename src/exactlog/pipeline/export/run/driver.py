@@ -42,6 +42,7 @@ from exactlog.pipeline.export.run.positions import ExportPositions, OutdatedPlan
 from exactlog.pipeline.export.run.report import Tally
 from exactlog.pipeline.export.run.table_schema import TableSchema
 from exactlog.pipeline.export.run.tasks import Reader, RecordCounts, read_slices, write_rows
+from exactlog.pipeline.export.run.unread import count_unread
 from exactlog.pipeline.export.run.value_options import option_bits
 from exactlog.pipeline.export.settings import ExportSettings
 from exactlog.pipeline.export.state import ExportState
@@ -183,12 +184,22 @@ class Export:
             self._maintain()
         if self._schema.is_open:
             self._tally.version = self._target.version()
-        if self._settings.is_newest and not self._settings.follow:
-            self.measure_lag()
         return is_complete
 
     def measure_lag(self) -> None:
         self._tally.saw(self._source.extents())
+
+    def finish(self) -> bool:
+        """Measure what the table still lacks, for the report. Return False if the log cannot be read now."""
+        try:
+            extents = self._source.extents()
+            if self._settings.is_newest and not self._settings.follow:
+                self._tally.saw(extents)
+            self._tally.unread = count_unread(self._source, self._settings.options, extents, self._tally.reached)
+        except ExactlogError as error:
+            _log.warning("the export to %s could not count its unread records: %s", self._tally.target, error)
+            return False
+        return True
 
     def _check_value_options(self) -> None:
         """Reject other options than those of earlier runs, before opening the table adds this run's columns to it."""

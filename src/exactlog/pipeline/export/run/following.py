@@ -79,20 +79,26 @@ def run_passes(
             reporter = LagReporter(settings.lag_group, lambda: [each.exported for each in tallies.copy().values()])
             cleanup.callback(reporter.close)
         started: set[TableJob] = set()
-        while True:
+
+        def run_each() -> bool:
+            """Give each job a pass. Return False if a stop request interrupted that."""
             for index, job in enumerate(current_jobs()):
                 if index and is_stopping():
-                    return True
+                    return False
                 if job not in started:
                     started.add(job)
                     tallies[str(job.address)] = job.tally
                     cleanup.enter_context(closing(job))
                 if not job.run_pass(is_stopping):
-                    return True
-            if not settings.follow:
-                return False
-            if not _pause(settings.interval_s, is_stopping):
-                return True
+                    return False
+            return True
+
+        while (is_complete := run_each()) and settings.follow and _pause(settings.interval_s, is_stopping):
+            pass
+        for job in started:
+            if not job.finish():  # Each further job would wait for the unreachable log again.
+                break
+        return settings.follow or not is_complete
 
 
 class TableJob:
@@ -141,8 +147,13 @@ class TableJob:
         self.tally.succeeded()
         self._failures = 0
         if not self._settings.follow:
-            self.close()
+            self.finish()
         return is_complete
+
+    def finish(self) -> bool:
+        """Complete the report of an open export, and close it. Return False if its log could not be read."""
+        with closing(self):
+            return self._export is None or self._export.finish()
 
     def retire(self) -> None:
         """Close the export of a deleted topic. It no longer waits for an outage, and its table may be deleted too."""
