@@ -96,3 +96,29 @@ def test_named_sources_can_change_places(spark, broker, tmp_path):
             spark.conf.unset(name)
 
     assert sorted(record.value for record in broker.records("all")) == [b"cup", b"jam", b"tea"]
+
+
+@pytest.mark.parametrize("is_meant", [False, True])
+def test_moved_topic_stops_the_query_and_each_way_of_its_hint_continues(spark, broker, tmp_path, is_meant):
+    broker.produce("app", "pie")
+    sink = exactly_once_sink(bootstrap=broker.bootstrap_servers, topic="all", txn_app_id="all")
+
+    def run(first, second, **options):
+        load = spark.readStream.format("exactlog").load
+        rows = load(bootstrap=broker.bootstrap_servers, topics=first, **options)
+        others = spark.readStream.format("exactlog").load(bootstrap=broker.bootstrap_servers, topics=second)
+        finish(rows.union(others).select("value").writeStream.foreachBatch(sink), tmp_path)
+
+    run("web,app", "shop")
+    broker.produce("app", "bun")
+    with pytest.raises(Exception, match="has dropped app") as raised:
+        run("web", "app,shop")
+    for name in re.findall(r"offsets/[.\w]*\w", explain(raised.value).hint):
+        (tmp_path / name).unlink()
+    if is_meant:
+        run("web", "app,shop", releaseTopics="app")
+    else:
+        run("web,app", "shop")
+
+    written = sorted(record.value for record in broker.records("all"))
+    assert written == [b"bun", b"jam", *[b"pie"] * (1 + is_meant), b"tea"]

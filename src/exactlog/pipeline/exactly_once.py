@@ -137,7 +137,7 @@ def write_exactly_once(
             wrote a second DataFrame to the topic in one micro-batch. Or a batch job has written this version with
             another number of rows, or so long ago that the sink has forgotten it.
         TwoQueriesError: `txn_app_id` belongs to another streaming query.
-        SourcesChangedError: the sources of a streaming query have exchanged topics.
+        SourcesChangedError: the sources of a streaming query have exchanged topics, or a topic has moved between them.
         TargetChangedError: the target of a streaming query, or of consecutive versions, has lost earlier batches.
         ExactlogError: any other failure, as `explain` reports it.
     """

@@ -94,7 +94,9 @@ class StreamReader(BaseStreamReader, SupportsTriggerAvailableNow):
                     positions[topic_partition] = self._position_after(
                         replace(piece, end_offset=end), positions[topic_partition], extents[topic_partition]
                     )
-            if positions == offset.positions and not recreated_topics(offset, source.topic_ids):
+            # A dropped topic needs a new offset even without records, because another source may take it now.
+            is_unchanged = positions == offset.positions and self._dropped(positions) == offset.dropped
+            if is_unchanged and not recreated_topics(offset, source.topic_ids):
                 return start
             self._triggered_at = time.monotonic()
             began = {**resumed, **joined} if offset.is_initial else joined

@@ -2,7 +2,8 @@
 
 Spark gives the n-th offset of a checkpoint to the n-th source of the query. A source that finds positions in other
 topics therefore cannot tell whether it has dropped those topics, or has changed places with the source that read them.
-The first edit is correct, so the source only warns. `write/exchanged_topics.py` sees all sources, and can reject.
+The first edit is correct, so the source only warns, and marks those partitions in its offset.
+`write/exchanged_topics.py` sees all sources, and can reject.
 """
 
 from collections.abc import Collection

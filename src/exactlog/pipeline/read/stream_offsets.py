@@ -9,12 +9,16 @@
          "epoch": 3,                            the leader epoch, which reveals a restored log
          "compacted": 400, "stable": 900,       see `ReadPosition`; absent if 0
          "rows": 300,                           the number of earlier rows, if `row_seq` is read
-         "from": 0}}},                          the starting offset, only in the partition's first batch
+         "from": 0}},                           the starting offset, only in the partition's first batch
+       "dropped:orders:0": {}},                 the source has a position there, but no longer selects it
      "initial": true}                           only before the first batch
 
 Spark requests the initial offset again after each restart until the first batch commits. New or deleted records can
 change the result in between. So the first batch stores its own start in `from`, as does the first batch of each new
 partition.
+
+Releases up to 2.0 reject an unknown key anywhere else, but ignore a topic without partitions. So `dropped` looks like
+one, and a rollback can still use the checkpoint. No real topic has a colon in its name.
 """
 
 import re
@@ -34,6 +38,7 @@ LAYOUT_VERSION: Final = 2
 """Format 1 has no `epoch`, `compacted` and `stable`."""
 START_AGAIN: Final = "start with a new checkpoint location, and set the starting position in the options"
 
+_DROPPED: Final = re.compile(r"dropped:(.+):([0-9]{1,10})")
 _PARTITION_NUMBER: Final = re.compile(r"0|[1-9][0-9]{0,9}")
 
 
@@ -108,6 +113,7 @@ class StreamOffset(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         positions: the position in each partition seen so far.
         begun: the starting offsets of the partitions whose first batch ends here.
+        dropped: the partitions in `positions` that the source no longer selects, and that no other one may repeat.
         topic_ids: the known topic ids.
         cluster_id: the cluster id, if a broker is read and reports one.
         is_initial: whether this is the position before the first batch.
@@ -115,6 +121,7 @@ class StreamOffset(msgspec.Struct, frozen=True, kw_only=True):
 
     positions: Mapping[TopicPartition, Position]
     begun: Mapping[TopicPartition, int] = {}
+    dropped: frozenset[TopicPartition] = frozenset()
     topic_ids: Mapping[str, str] = {}
     cluster_id: str | None = None
     is_initial: bool = False
@@ -133,7 +140,7 @@ class StreamOffset(msgspec.Struct, frozen=True, kw_only=True):
         if self.cluster_id is not None:
             document["cluster"] = self.cluster_id
         document["topics"] = {topic: self.topic_ids[topic] for topic in partitions if topic in self.topic_ids}
-        document["partitions"] = partitions
+        document["partitions"] = partitions | {dropped_key(*each): {} for each in sorted(self.dropped)}
         if self.is_initial:
             document["initial"] = True
         return document
@@ -194,6 +201,11 @@ class _Document(msgspec.Struct, forbid_unknown_fields=True):
     initial: bool = False
 
 
+def dropped_key(topic: str, partition: int | str) -> str:
+    """Return the key in `partitions` that marks a partition as dropped."""
+    return f"dropped:{topic}:{partition}"
+
+
 def parse_offset(document: object) -> StreamOffset:
     """Decode an offset from Spark's checkpoint. Raise `StreamOffsetError` if it is malformed or too new."""
     version = document.get("v") if isinstance(document, dict) else None
@@ -223,8 +235,15 @@ def parse_offset(document: object) -> StreamOffset:
                 begun[topic_partition] = entry.begun
     if read.topics.keys() - read.partitions.keys():
         raise _malformed("a topic has an id, and no partition")
+    marks = filter(None, map(_DROPPED.fullmatch, read.partitions))
+    dropped = frozenset(TopicPartition(mark[1], int(mark[2])) for mark in marks)
     return StreamOffset(
-        positions=positions, begun=begun, topic_ids=read.topics, cluster_id=read.cluster, is_initial=read.initial
+        positions=positions,
+        begun=begun,
+        dropped=dropped,
+        topic_ids=read.topics,
+        cluster_id=read.cluster,
+        is_initial=read.initial,
     )
 
 

@@ -253,10 +253,16 @@ class BaseStreamReader(DataSourceStreamReader):
         return StreamOffset(
             positions=positions,
             begun=begun or {},
+            dropped=self._dropped(positions),
             topic_ids={**(before.topic_ids if before else {}), **source.topic_ids},
             cluster_id=source.cluster_id or (before.cluster_id if before else None),
             is_initial=is_initial,
         )
+
+    def _dropped(self, positions: Mapping[TopicPartition, Position]) -> frozenset[TopicPartition]:
+        """Return the partitions that the sink must keep other sources from reading again."""
+        released = self._options.released_topics
+        return frozenset(each for each in positions if not self._is_selected(each) and each.topic not in released)
 
     def _warn_of_other_topics(self, offset: StreamOffset) -> None:
         """Warn once in a run if the checkpoint has positions that this source does not select."""
@@ -432,7 +438,10 @@ class UnlimitedStreamReader(BaseStreamReader):
                     initial = {}  # A resumed stream ignores these options. For a new one, `initialOffset` raises.
                 self._begun = {topic_partition: position.offset for topic_partition, position in initial.items()}
             for topic_partition, extent in extents.items():
-                self._begun.setdefault(topic_partition, extent.start_offset)
+                # The options apply only to the first batch, and the sink reads where a later partition starts.
+                is_later = self._previous.positions and topic_partition not in self._previous.positions
+                if is_later or topic_partition not in self._begun:
+                    self._begun[topic_partition] = extent.start_offset
             positions = {
                 name: Position(
                     extent.end_offset, extent.version, epoch=self._histories[name].epoch_before(extent.end_offset)

@@ -146,3 +146,74 @@ def test_replay_of_a_replaced_assignment_fails_although_loss_is_accepted(kind, l
 
     with pytest.raises(SourcesChangedError):
         query.edit(assign=json.dumps({"web": [1]}), failOnDataLoss=False).run_batch()
+
+
+def check_last_batch(folder, first, second):
+    """Run a micro-batch of two sources, and check it as the sink does."""
+    (folder / "offsets").mkdir(exist_ok=True)
+    (folder / "offsets" / "0").write_text(f"v1\n{{}}\n{first.planned[-1]}\n{second.planned[-1]}")
+    first.run_batch()
+    second.run_batch()
+    (folder / "offsets" / "1").write_text(f"v1\n{{}}\n{first.planned[-1]}\n{second.planned[-1]}")
+    return check_no_exchange(local_checkpoint(str(folder)), 1)
+
+
+@pytest.mark.parametrize("is_dropped_earlier", [False, True])
+@pytest.mark.parametrize("start", ["earliest", "latest"])
+def test_topic_that_moves_to_another_source_is_rejected(kind, log, tmp_path, start, is_dropped_earlier):
+    first, second = started(kind, log, "web,shop"), started(kind, log, "empty", startingVersion=start)
+    first.edit(topics="web", warnOnOtherTopics=False)
+    if is_dropped_earlier:
+        first.run_batch()
+
+    with pytest.raises(SourcesChangedError) as raised:
+        check_last_batch(tmp_path, first, second.edit(topics="empty,shop"))
+
+    assert "releaseTopics=shop" in raised.value.hint
+
+
+def test_partition_that_moves_to_another_source_is_rejected(kind, log, tmp_path):
+    log.write(log.add_partition(1, "web"), 1)
+    first = kind(("offset",), path=log.root, assign=json.dumps({"web": [0, 1]}))
+    first.run_batch()
+    second = started(kind, log, "shop")
+
+    with pytest.raises(SourcesChangedError):
+        check_last_batch(tmp_path, first.edit(assign=json.dumps({"web": [0]})), second.edit(topics="shop,web"))
+
+
+@pytest.mark.parametrize(
+    ("kept", "added"),
+    [({"topics": "web", "releaseTopics": "shop"}, "shop"), ({}, "shop"), ({"topics": "shop"}, "empty")],
+    ids=["released", "both read it", "another topic is dropped"],
+)
+def test_source_may_add_a_topic_that_no_other_source_guards(kind, log, tmp_path, kept, added):
+    log.write(log.add_partition(0, "other"), 1)
+    first, second = started(kind, log, "web,shop"), started(kind, log, "other")
+
+    assert check_last_batch(tmp_path, first.edit(**kept), second.edit(topics=f"other,{added}")) is None
+    assert (("shop", 0) in second.rows) is (added == "shop")
+
+
+def test_topic_without_read_records_may_move(kind, log, tmp_path):
+    first, second = started(kind, log, "web,empty"), started(kind, log, "shop")
+    log.write(log.empty, 1)
+
+    assert check_last_batch(tmp_path, first.edit(topics="web"), second.edit(topics="shop,empty")) is None
+    assert second.rows == [("shop", 0), ("empty", 0)]
+
+
+def test_one_of_two_sources_may_drop_the_topic_that_both_read(kind, log, tmp_path):
+    first, second = started(kind, log, "web,shop"), started(kind, log, "shop")
+    log.write(log.shop, 1)
+
+    assert check_last_batch(tmp_path, first.edit(topics="web"), second) is None
+
+
+def test_dropped_topic_is_marked_as_a_topic_without_partitions_until_it_returns(kind, log):
+    query = started(kind, log, "web,shop")
+
+    assert [query.edit(topics="web").run_batch(), query.run_batch()] == [True, False]
+    assert json.loads(query.planned[-1])["partitions"]["dropped:shop:0"] == {}
+    query.edit(topics="web,shop").run_batch()
+    assert "dropped" not in query.planned[-1]
