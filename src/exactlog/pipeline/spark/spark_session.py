@@ -20,6 +20,7 @@ from exactlog.core.model.errors import ConfigError, ExactlogError
 from exactlog.pipeline.capabilities import is_connect
 from exactlog.pipeline.errors import explain, java_message
 from exactlog.pipeline.spark.executor_watch import watch_executors
+from exactlog.pipeline.spark.interrupted_writes import activate, guard_writes
 from exactlog.pipeline.spark.memory import default_heap, limit_arrow_batches
 from exactlog.pipeline.spark.rerun_comparison import COMPARISON, compare_reruns
 from exactlog.pipeline.spark.spark_requirements import (
@@ -98,6 +99,7 @@ def session(
     is set. Times are in UTC. Spark logs nothing unless `config` has `spark.log.level`. `SETTINGS` lists the other
     defaults. Spark's comparison of rerun shuffles is turned on, even if `config` turns it off.
     Unless you set `spark.driver.memory`, a local JVM's heap is a quarter of the memory, from 1 to 4 GiB.
+    A plain `df.write` does not commit after Ctrl-C has ended its call, or after `cancelJobGroup`.
 
     Args:
         master: `local[N]` or a cluster URL. The default is the master of `spark-submit` or
@@ -161,9 +163,7 @@ def register(spark: "SparkSession") -> None:
         # First, because registering captures the workers' environment.
         _prefer_installed_pyspark(spark.sparkContext)
         _include_in_streams()
-        # Spark's writers look for a Python data source in their thread's active session, and a new thread has none.
-        jvm: Any = spark._jvm  # noqa: SLF001  PySpark has no public call that sets it
-        getattr(jvm, "org.apache.spark.sql.SparkSession").setActiveSession(spark._jsparkSession)  # noqa: SLF001
+        activate(spark)  # A new thread has no active session.
     try:
         spark.dataSource.register(ExactlogDataSource)
     except AnalysisException as error:
@@ -228,6 +228,7 @@ def _start(master: str | None, app_name: str, wanted: dict[str, str], jars: Sequ
     if is_submitted() and context.getConf().get(LOG_LEVEL) is None:
         context.setLogLevel("OFF")
     watch_executors(context)
+    guard_writes(context)
     limit_arrow_batches(spark)
     compare_reruns(spark)
     register(spark)
@@ -391,6 +392,7 @@ def _reuse(
                 f"a Spark session is already running, and {name} cannot be changed in it",
                 hint="Call stop() on it, then start a new session with this setting.",
             )
+    guard_writes(context)
     compare_reruns(spark)
     register(spark)
     return spark

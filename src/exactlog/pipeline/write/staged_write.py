@@ -7,7 +7,6 @@ topic's readers until its timeout.
 
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING
 from uuid import uuid4
@@ -22,6 +21,7 @@ from exactlog.pipeline.errors import InvalidOptionError
 from exactlog.pipeline.locations import StorageError
 from exactlog.pipeline.worker_warnings import warn_from_worker
 from exactlog.pipeline.write.batch_record import BatchId
+from exactlog.pipeline.write.commit_permit import CommitPermit
 from exactlog.pipeline.write.micro_batch_writes import running_execution
 from exactlog.pipeline.write.record_input import check_input_schema, record_columns
 from exactlog.pipeline.write.running_task import running_task
@@ -107,12 +107,25 @@ class StagedWrite:
         finally:
             self.abort(options)
 
-    def send(self, options: WriteOptions, transaction: SinkTransaction, results: Sequence[TaskResult]) -> TaskOutcome:
-        """Send the rows of all tasks in their order. It raises as `write_rows` does."""
+    def send(
+        self,
+        options: WriteOptions,
+        transaction: SinkTransaction,
+        results: Sequence[TaskResult],
+        permit: CommitPermit | None = None,
+    ) -> TaskOutcome:
+        """Send the rows of all tasks in their order. It raises as `write_rows` and `CommitPermit.check` do."""
         self._transaction_file.parent.mkdir(parents=True, exist_ok=True)
         self._transaction_file.write_bytes(msgspec.json.encode(transaction))
-        rows = chain.from_iterable(result.rows.batches() for result in results)
-        return write_rows(options, transaction, results[0].batch, rows, spread_from=results[0].spread_from)
+
+        def rows() -> "Iterator[pa.RecordBatch]":
+            for result in results:
+                for batch in result.rows.batches():
+                    if permit is not None:  # Stop early, because the open transaction holds up the topic's readers.
+                        permit.check()
+                    yield batch
+
+        return write_rows(options, transaction, results[0].batch, rows(), spread_from=results[0].spread_from)
 
     def abort(self, options: WriteOptions) -> None:
         """Abort the transaction if one has begun, and delete the stored rows."""

@@ -2,20 +2,23 @@
 
 import sys
 import uuid
+from contextlib import nullcontext
 
 import pyarrow as pa
 import pytest
 from pyspark import SparkFiles, TaskContext, cloudpickle
 from pyspark.sql.types import BinaryType, IntegerType, StringType, StructField, StructType
 
+from exactlog.core.model.errors import OutcomeUnknownError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline import Connection, write_exactly_once
-from exactlog.pipeline.errors import InvalidOptionError
+from exactlog.pipeline.errors import InvalidOptionError, SparkFailedError
 from exactlog.pipeline.spark.spark_requirements import SparkMissingError
 from exactlog.pipeline.write import job_turns
 from exactlog.pipeline.write import stream_writer as stream_writer_module
 from exactlog.pipeline.write.batch_record import InputChangedError, TargetChangedError, TwoQueriesError
 from exactlog.pipeline.write.batch_writer import BatchWriter
+from exactlog.pipeline.write.commit_permit import PERMIT_OPTION, CommitPermit
 from exactlog.pipeline.write.encode import InvalidRowError
 from exactlog.pipeline.write.sink_transaction import begin, driver_client
 from exactlog.pipeline.write.staged_write import StagedWrite
@@ -495,3 +498,49 @@ def test_second_write_of_one_micro_batch_is_not_taken_for_a_replay(options, task
     task(**{"spark.jobGroup.id": uuid.uuid4()})  # The query has restarted.
     write_batch(options, rows(b"first"))
     assert values_of(options) == [b"first"]
+
+
+@pytest.mark.parametrize("moment", ["before the rows", "before the commit", "never"])
+def test_plain_write_commits_only_with_its_permit(options, task, tmp_path, monkeypatch, moment):
+    task(batch=None, query=None)
+    permit, send = CommitPermit.create(str(tmp_path)), StagedWrite.send
+    del options["txnappid"]
+    writer = sent(BatchWriter(SCHEMA, options | {PERMIT_OPTION: permit.folder}, False))
+    results = [writer.write(iter(rows(b"x")))]
+    if moment == "before the rows":
+        permit.discard()
+    elif moment == "before the commit":
+        monkeypatch.setattr(StagedWrite, "send", lambda *arguments: (send(*arguments), permit.withdraw())[0])
+
+    with nullcontext() if moment == "never" else pytest.raises(SparkFailedError):
+        writer.commit(results)
+
+    write_batch(options, rows(b"next"), SCHEMA)
+    expected = ("committed", [b"next", b"x"]) if moment == "never" else (None, [b"next"])
+    assert (permit.outcome(timeout_s=0), values_of(options)) == expected
+
+
+def test_write_with_a_version_ignores_its_permit(options, task, tmp_path):
+    task(batch=None, query=None)
+
+    write_batch(options | {"txnversion": "1", PERMIT_OPTION: str(tmp_path / "withdrawn")}, rows(b"x"), SCHEMA)
+
+    assert values_of(options) == [b"x"]
+
+
+@pytest.mark.parametrize(
+    ("error", "outcome"),
+    [(OutcomeUnknownError("no response"), "unknown"), (TwoQueriesError("rejected"), "failed"), (OSError(), "unknown")],
+)
+def test_permit_has_the_outcome_of_a_failed_commit_and_none_while_it_runs(tmp_path, error, outcome):
+    permit, seen = CommitPermit.create(str(tmp_path)), []
+
+    def commit():
+        with permit.used():
+            seen.append(permit.outcome(timeout_s=0))
+            raise error
+
+    with pytest.raises(type(error)):
+        commit()
+
+    assert [*seen, permit.outcome(timeout_s=0)] == ["unknown", outcome]
