@@ -1,4 +1,4 @@
-"""Transactions during a backup, the time of a restore, and the memory of both commands at two sizes."""
+"""Transactions during a backup, the times of a restore and an archive, and their memory at two sizes."""
 
 import os
 import re
@@ -35,7 +35,7 @@ sys.exit(code)
 
 
 class Backups(NamedTuple):
-    """A data directory, its backup, and the peak memory of both commands with a quarter and with all of the data."""
+    """A data directory, its backup, and the peak memory of each command with a quarter and with all of the data."""
 
     data: Path
     backup: Path
@@ -43,9 +43,13 @@ class Backups(NamedTuple):
 
 
 def _command(*arguments: object) -> tuple[float, float]:
-    """Run `exactlog backup`, and return its duration in seconds and its peak memory in MB."""
+    return _exactlog("backup", *arguments)
+
+
+def _exactlog(*arguments: object) -> tuple[float, float]:
+    """Run a command, and return its duration in seconds and its peak memory in MB."""
     began = time.perf_counter()
-    command = [sys.executable, "-c", MEASURED, "backup", *map(str, arguments)]
+    command = [sys.executable, "-c", MEASURED, *map(str, arguments)]
     output = subprocess.run(command, cwd=PROJECT, stdout=subprocess.PIPE, text=True, check=True).stdout
     return time.perf_counter() - began, int(re.findall(r"^peak (\d+)$", output, re.MULTILINE)[0]) / 1e6
 
@@ -79,6 +83,7 @@ def _backups(session: Session) -> Backups:
             loadgen("produce", broker.address, topic="large", **shape, n=count)
         peaks[f"create-{size}"] = _command("create", folder / size, "--data-dir", folder / "data")[1]
         peaks[f"restore-{size}"] = _restore(folder / size)[1]
+        peaks[f"archive-{size}"] = _archive(session, folder / "data")[1]
     return Backups(folder / "data", folder / "large", peaks)
 
 
@@ -94,6 +99,36 @@ def _copying(session: Session) -> Run:
         copy = new_folder() / "copy"
         seconds = seconds_of(lambda: subprocess.run(["cp", "-R", data, copy], check=True)) + seconds_of(os.sync)
         shutil.rmtree(copy)
+        return {VALUE: seconds}
+
+    return run
+
+
+def _archive(session: Session, data: Path) -> tuple[float, float]:
+    """Archive all records of a copy of a data directory."""
+    folder = new_folder()
+    shutil.copytree(data, folder / "data")
+    os.sync()
+    with new_broker(session, *UNSYNCED, data=folder / "data") as broker:
+        flags = ("--to", "end", "--archive", folder / "archive", "--yes", "-q", "-b", broker.address)
+        measured = _exactlog("topic", "trim", "large", *flags)
+    shutil.rmtree(folder)
+    return measured
+
+
+def _archiving(session: Session) -> Run:
+    data = _backups(session).data
+    return lambda _: {VALUE: _archive(session, data)[0]}
+
+
+def _creating_and_verifying(session: Session) -> Run:
+    data = _backups(session).data
+
+    def run(_seconds: float) -> Figures:
+        backup = new_folder() / "backup"
+        os.sync()
+        seconds = _command("create", backup, "--data-dir", data)[0] + _command("verify", backup)[0]
+        shutil.rmtree(backup)
         return {VALUE: seconds}
 
     return run
@@ -138,6 +173,25 @@ ROWS: Final = (
     Row("backup-restore", "Restore 1 GiB from a directory", "s", _restoring, _copying, "`cp` and `sync`", rounds_max=2),
     _memory_row("create"),
     _memory_row("restore"),
+    Row(
+        "archive",
+        "Archive and trim 1 GiB",
+        "s",
+        _archiving,
+        _creating_and_verifying,
+        "`backup create` and `backup verify`",
+        rounds_max=3,
+    ),
+    Row(
+        "archive-memory",
+        "Peak memory of `topic trim --archive`, 1 GiB",
+        "MB",
+        _peaks,
+        _peaks,
+        "256 MiB",
+        ("archive-large", "archive-small"),
+        rounds_max=1,
+    ),
     _requests_row("startup", "Startup until the first cut"),
     _requests_row("pruning", "A pruning pass"),
 )

@@ -27,6 +27,7 @@ from exactlog.core.backup.backup_format import (
     PartitionEntry,
     StoredCatalog,
     StoredPartition,
+    decode_archive_label,
     decode_commit_run,
     decode_document,
     decode_manifest,
@@ -69,8 +70,8 @@ class CutSummary(Struct, frozen=True, kw_only=True):
             cut=manifest.number,
             time=format_timestamp(TimestampMs(manifest.taken_ms)),
             cluster_id=manifest.cluster_id,
-            topics=len({entry.topic for entry in manifest.partitions}),
-            partitions=len(manifest.partitions),
+            topics=len(manifest.topics),
+            partitions=len(manifest.archive.ranges if manifest.archive else manifest.partitions),
             size_bytes=manifest.size_bytes,
         )
 
@@ -140,6 +141,11 @@ class BackupReader:
         if numbers := self.checked_span():
             return numbers
         if self.store.exists(LABEL_NAME):
+            if (plan := decode_archive_label(self.store.read_confirmed(LABEL_NAME) or b"")) is not None:
+                raise NotFoundError(
+                    f"the archive at {self.store.url} is not finished",
+                    hint=f"Its records were not trimmed from topic {plan.topic}. Repeat the command that began it.",
+                )
             raise NotFoundError(
                 f"the backup at {self.store.url} has no complete cut",
                 hint="Its first upload has not finished, or its manifests were deleted. Check the broker's log. "

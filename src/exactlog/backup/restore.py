@@ -27,7 +27,7 @@ from exactlog.client.arguments import check_time_ms
 from exactlog.core.backup.backup_format import CommitRun, Extent, Manifest, StoredPartition
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.deltalog.log_path import DELTA_LOG_DIRECTORY, print_commit_name
-from exactlog.core.model.errors import ConfigError
+from exactlog.core.model.errors import ConfigError, UnsupportedError
 from exactlog.core.model.flags import check_flags
 from exactlog.core.model.ids import DeltaVersion
 from exactlog.core.model.volumes import LOST_AND_FOUND
@@ -63,6 +63,7 @@ def restore_backup(
     Raises:
         DirectoryNotEmptyError: the directory has other files.
         NotFoundError: the location holds no backup, or no such cut.
+        UnsupportedError: it holds an archive.
         DamageError: an object of the cut is corrupt or missing.
         BackupUrlError, BackupUnavailableError: the location cannot be read.
         OSError: the directory cannot be written.
@@ -75,6 +76,11 @@ def restore_backup(
     reader = BackupReader(open_store(location, data_dir=root))
     _require_empty(root)
     manifest = reader.choose(cut=cut, time_ms=time_ms)
+    if manifest.archive is not None:
+        raise UnsupportedError(
+            f"cannot restore a data directory from {reader.store.url}, which is an archive of one topic",
+            hint=f"Restore it into a running broker, with --topic {manifest.archive.topic} --as NAME.",
+        )
     restore_cut(reader, manifest, root, progress, takes_over=take_over)
     return CutSummary.of(manifest)
 

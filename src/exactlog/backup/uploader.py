@@ -1,7 +1,7 @@
 """Turns byte strings into extents of data objects. Small ones share an object, so that a cut needs few requests."""
 
 import secrets
-from collections.abc import Callable
+from collections.abc import Callable, Container
 
 import crc32c
 
@@ -24,10 +24,20 @@ class Uploader:
 
     Args:
         before_request: raises to cancel the upload.
+        writer: the id of an earlier writer, whose bytes this one adds again in the same order.
+        existing: the objects that the earlier writer has stored, which are not sent again.
     """
 
-    def __init__(self, store: ObjectStore, *, before_request: Callable[[], None]) -> None:
-        self.writer = secrets.token_hex(8)
+    def __init__(
+        self,
+        store: ObjectStore,
+        *,
+        before_request: Callable[[], None] = lambda: None,
+        writer: str | None = None,
+        existing: Container[str] = (),
+    ) -> None:
+        self.writer = writer or secrets.token_hex(8)
+        self._existing = existing
         self.number = 1
         self.added_bytes = 0
         self.done_bytes = 0
@@ -73,7 +83,8 @@ class Uploader:
         while self._unsent:
             self._before_request()
             name, content = self._unsent[0]
-            self._store.create(f"{DATA}/{name}", content)  # if the name is taken, an earlier attempt has succeeded
+            if name not in self._existing:
+                self._store.create(f"{DATA}/{name}", content)  # if the name is taken, an earlier attempt has succeeded
             del self._unsent[0]
             self.done_bytes += len(content)
 

@@ -1,27 +1,32 @@
-"""Proves that a backup restores, by restoring it."""
+"""Proves that a backup restores, by restoring it, and that an archive is whole, by reading it."""
 
 import os
 import tempfile
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 
 from msgspec import Struct
+from msgspec.structs import astuple
 
 from exactlog.backup.checking_reader import CheckingReader
 from exactlog.backup.cut import Progress
+from exactlog.backup.cut_filesystem import CutFilesystem
 from exactlog.backup.location import Location, open_store
+from exactlog.backup.object_store import ObjectStore
 from exactlog.backup.parallel import in_parallel
 from exactlog.backup.reader import BackupReader, CutPrunedError, CutSummary
 from exactlog.backup.restore import restore_cut
 from exactlog.backup.work_directory import work_directory
 from exactlog.client.arguments import check_time_ms
-from exactlog.core.backup.backup_format import CUTS, LABEL, LABEL_NAME, Manifest, print_cut_name
+from exactlog.core.backup.backup_format import CUTS, LABEL, LABEL_NAME, Extent, Manifest, print_cut_name
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.flags import check_flags
 from exactlog.storage.fs.filesystem import OsFilesystem
 from exactlog.storage.verify.data_directory import verify_data_directory, verify_partitions
 from exactlog.storage.verify.findings import Severity, TableReport
+from exactlog.storage.verify.partition import verify_table
 
 
 class VerifiedBackup(Struct, frozen=True, kw_only=True):
@@ -50,6 +55,7 @@ def verify_backup(
     """Restore a cut into a temporary directory, and verify every version and batch in it.
 
     Without `time_ms` and `cut`, this restores the newest cut, and also checks the objects of all older ones.
+    An archive is read in place, and needs no room.
 
     Args:
         newest: skip the older cuts.
@@ -67,11 +73,58 @@ def verify_backup(
     with work_directory(work_dir, prefix="exactlog-verify-") as directory:
         reader = CheckingReader(store, Path(directory))
         manifest = reader.choose(cut=cut, time_ms=time_ms)
+        if manifest.archive is not None:
+            records = verify_archive(store, manifest, partial(progress, "bytes"))
+            return VerifiedBackup(restored=CutSummary.of(manifest), records=records, cuts_checked=1)
         records = _verify_restore(reader, manifest, directory, progress)
         checked = 1
         if time_ms is None and cut is None and not newest:
             checked += _check_older(reader, manifest, partial(progress, "cuts"))
     return VerifiedBackup(restored=CutSummary.of(manifest), records=records, cuts_checked=checked)
+
+
+def verify_archive(store: ObjectStore, manifest: Manifest, progress: Progress) -> int:
+    """Read all tables of an archive as its readers do, and return the number of records. Raises `DamageError`."""
+    plan = manifest.archive
+    assert plan is not None
+    reader = _ArchiveReader(store, lambda done: progress(min(done, manifest.size_bytes), manifest.size_bytes))
+    reader.catalog(manifest)
+    files = CutFilesystem(reader, manifest)
+    ranges, records = [], 0
+    for entry in manifest.partitions:
+        report = verify_table(files, f"{files.root}/{entry.directory}")
+        if damage := [each for each in report.findings if each.severity is Severity.DAMAGE]:
+            raise reader.damage(f"{entry.directory}/{damage[0].file}", damage[0].message)
+        if entry.topic == plan.topic:
+            ranges.append((entry.partition, report.log_start_offset, report.end_offset))
+            records += report.records
+    if records != manifest.records or ranges != [astuple(each)[:3] for each in plan.ranges]:
+        raise reader.damage(plan.topic, f"its {records} records are not the {manifest.records} of the planned offsets")
+    return records
+
+
+class _ArchiveReader(BackupReader):
+    """Reports the bytes that it has read. The manifest may not be stored yet."""
+
+    def __init__(self, store: ObjectStore, report: Callable[[int], None]) -> None:
+        super().__init__(store)
+        self._report = report
+        self._read_bytes = 0
+
+    def read(self, extent: Extent) -> bytes:
+        self._read_bytes += extent.size
+        self._report(self._read_bytes)
+        return super().read(extent)
+
+    @contextmanager
+    def reading(self, manifest: Manifest) -> Iterator[None]:  # noqa: ARG002  nothing prunes an archive
+        yield
+
+    def damage(self, name: str, reason: str) -> DamageError:
+        return DamageError(
+            f"the archive at {self.store.url} is damaged: {name}: {reason}",
+            hint="Replace it with a copy of the archive.",
+        )
 
 
 def _verify_restore(

@@ -33,6 +33,7 @@ from exactlog.core.backup.backup_format import (
     Manifest,
     PartitionEntry,
     StoredCatalog,
+    decode_archive_label,
     encode_document,
     encode_manifest,
     print_cut_name,
@@ -51,6 +52,7 @@ _WRITERS_REMEMBERED: Final = 16
 _PAGES_PER_CHECK: Final = 3
 _LOCAL_SETTINGS: Final = ("format_version", "owner_epoch", "startup", "boot_", _WRITERS_SETTING, COMPLETE_SETTING)
 """The prefixes of the catalog's settings that describe one directory, and so are not restored."""
+_OTHER_PLACE: Final = "Use a new or empty directory or prefix."
 _TAKE_OVER: Final = (
     "Use another URL. If this directory replaces the one that wrote the backup, stop both brokers and run "
     "`exactlog backup create URL --data-dir DIR --take-over`."
@@ -143,11 +145,8 @@ class BackupWriter:
         self._is_open, self._copies, self._stored_catalog = False, None, None
         self._uploader.discard()
         numbers = self._reader.checked_span()
-        if not numbers and not self._store.is_empty() and not self._store.exists(LABEL_NAME):
-            raise BackupConflictError(
-                f"{self._store.url} is not empty and holds no exactlog backup",
-                hint="Use a new or empty directory or prefix.",
-            )
+        if not numbers and not self._store.is_empty():
+            self._check_label()
         if not numbers and not self.has_lost_cuts and (self.newest or self.load_complete_ms()):
             _logger.error(
                 "the backup at %s has disappeared, so a new one begins; is its disk mounted?", self._store.url
@@ -239,7 +238,16 @@ class BackupWriter:
             hint = "Use another URL, or delete that manifest to continue from the cut before it."
             raise DamageError(str(error), hint=hint) from error
 
+    def _check_label(self) -> None:
+        """Check that a location with files but without cuts is meant for a backup."""
+        if not self._store.exists(LABEL_NAME):
+            raise BackupConflictError(f"{self._store.url} is not empty and holds no exactlog backup", hint=_OTHER_PLACE)
+        if decode_archive_label(self._store.read_confirmed(LABEL_NAME) or b"") is not None:
+            raise BackupConflictError(f"{self._store.url} holds an unfinished archive", hint=_OTHER_PLACE)
+
     def _check_owner(self, newest: Manifest) -> None:
+        if newest.archive is not None:
+            raise BackupConflictError(f"{self._store.url} holds an archive, which never changes", hint=_OTHER_PLACE)
         cluster_id = self._catalog.get("cluster_id")
         if newest.cluster_id != cluster_id:
             raise BackupConflictError(

@@ -24,7 +24,7 @@ EXAMPLES: Final = {
     "topic list": ("--json",),
     "topic describe": ("orders",),
     "topic alter": ("orders -p 6 -c retention.ms=30d",),
-    "topic trim": ("orders --to @-7d --dry-run",),
+    "topic trim": ("orders --to @-7d --dry-run", "orders --to @-90d --archive s3://history/orders/2026-10 --yes"),
     "topic delete": ("orders --yes",),
     "group": ("list", "describe billing"),
     "group list": ("--json",),

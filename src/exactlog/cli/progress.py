@@ -5,6 +5,8 @@ import shutil
 import stat
 import sys
 import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
 from typing import Final, Self
 
 from exactlog.cli.formats.output import is_terminal
@@ -66,6 +68,22 @@ class Progress:
     def _draw(self, text: str) -> None:
         sys.stderr.write(text)
         sys.stderr.flush()
+
+
+@contextmanager
+def step_progress(settings: Settings) -> Iterator[Callable[[str, int, int], None]]:
+    """Provide a function of a unit, the finished amount and the total. Each new unit replaces the bar."""
+    bars: dict[str, Progress] = {}
+    with ExitStack() as shown:
+
+        def show(unit: str, done: int, total: int) -> None:
+            if unit not in bars:
+                shown.close()
+                bars[unit] = shown.enter_context(Progress.of(settings, unit))
+            bars[unit].total = total
+            bars[unit].update(done)
+
+        yield show
 
 
 def is_output_stored() -> bool:

@@ -67,6 +67,13 @@ class Routes:
         with Broker(self.folder / "restored", config={"flush.mode": "none"}) as target:
             return self.kind.read(target, self.kind)
 
+    def archive(self):
+        restore_backup(self.backup, self.folder / "restored")
+        with Broker(self.folder / "restored", config={"flush.mode": "none"}) as copy:
+            flags = ("--to", "end", "--archive", self.folder / "archive", "--accept-loss", "--yes")
+            run(copy, "topic", "trim", self.kind.topic, *flags)
+        return self.arrow(self.folder / "archive")
+
     def topic_restore(self, target):
         for topic in self.kind.topics:
             run(target, "backup", "restore", self.backup, "--topic", topic)

@@ -27,6 +27,7 @@ ROUTES = {
     "parquet": (lambda routes: routes.export(export_parquet), _EXPORT),
     "processor": (Routes.processor, _WAL | {"journal": "holds event journals"}),
     "whole-restore": (Routes.whole_restore, {}),
+    "archive": (Routes.archive, _WAL | {"journal": "holds event journals"}),
     "topic-restore": (lambda routes: routes.after(routes.topic_restore), _MOVE),
     "consume-and-produce": (lambda routes: routes.after(routes.dump), _MOVE | _WAL),
     "journal-copy": (lambda routes: routes.after(routes.journal_copy), _NO_JOURNAL),

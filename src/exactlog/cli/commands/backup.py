@@ -30,7 +30,7 @@ from exactlog.cli.client import interrupted_by_sigterm, run_with_client
 from exactlog.cli.errors import InvalidUsageError
 from exactlog.cli.formats.durations import parse_duration_ms
 from exactlog.cli.formats.output import Row, write_object, write_rows
-from exactlog.cli.progress import Progress
+from exactlog.cli.progress import step_progress
 from exactlog.cli.settings import Command, Group, Settings
 from exactlog.client.ports import Client, StoredCut
 from exactlog.core.deltalog.timestamps import format_timestamp
@@ -129,20 +129,13 @@ def verify(
 ) -> None:
     """Restore a backup into a temporary directory and verify the result. Exits with 7 if the backup is damaged.
 
-    By default, the newest cut is restored, and the checksums of all older cuts are checked too.
+    By default, the newest cut is restored, and the checksums of all older cuts are checked too. An archive is read
+    in place.
     """
     time_ms = _parse_choice(time_text, cut)
     if newest and (time_text or cut):
         raise InvalidUsageError("--newest cannot be used with --time or --cut", hint="Use only one of them.")
-    bars: dict[str, Progress] = {}
-    with ExitStack() as shown:
-
-        def show(unit: str, done: int, total: int) -> None:
-            if unit not in bars:
-                shown.close()
-                bars[unit] = shown.enter_context(Progress.of(settings, unit))
-            _update(bars[unit], done, total)
-
+    with step_progress(settings) as show:
         result = verify_backup(url, time_ms=time_ms, cut=cut, newest=newest, work_dir=work_dir, progress=show)
     row = {**_row(result.restored), "records": result.records, "cuts_checked": result.cuts_checked, "damage": 0}
     write_object(row, output=settings.output_of_list())
@@ -261,13 +254,8 @@ def _parse_choice(time_text: str | None, cut: int | None) -> int | None:
 
 @contextmanager
 def _progress(settings: Settings, unit: str) -> Iterator[ProgressCallback]:
-    with Progress.of(settings, unit) as bar:
-        yield partial(_update, bar)
-
-
-def _update(bar: Progress, done: int, total: int) -> None:
-    bar.total = total
-    bar.update(done)
+    with step_progress(settings) as show:
+        yield partial(show, unit)
 
 
 def _row(cut: CutSummary) -> Row:

@@ -1,12 +1,12 @@
 """The format of a backup: a set of immutable objects in a directory or a bucket.
 
-    exactlog-backup.json            marks the location as a backup
+    exactlog-backup.json            marks the location as a backup, or holds the plan of an archive
     cuts/{number}                   the manifest of one cut: the broker's state at one moment
     data/{number}-{writer}-{index}  bytes that were uploaded for that cut; later cuts refer to them too
 
     manifest, big-endian
     0   4  magic "exlb"
-    4   2  format version: 1 or 2
+    4   2  format version: 1 to 3
     6   4  CRC-32C of the rest
     10     a `Manifest` as JSON, compressed with Zstandard
 
@@ -29,12 +29,14 @@ from exactlog.core.deltalog.commit_times import TimedRange
 from exactlog.core.deltalog.log_path import BACKUP_LABEL_NAME, DELTA_LOG_DIRECTORY, print_partition_directory_name
 from exactlog.core.deltalog.wrong_times import TimeRange
 from exactlog.core.model.errors import DecodeError
+from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.type_preparation import prepared
 
 T = TypeVar("T")
 
-FORMAT_VERSION: Final = 2
-"""Format 2 adds compressed extents, and partitions that list only their changes since a base."""
+FORMAT_VERSION: Final = 3
+"""Format 2 adds compressed extents, and partitions that list only their changes since a base. 3 is an archive."""
+ARCHIVE_CUT: Final = 1
 LABEL_NAME: Final = BACKUP_LABEL_NAME
 LABEL: Final = b'{"format":"exactlog-backup"}\n'
 CUTS: Final = "cuts"
@@ -170,6 +172,35 @@ class PartitionEntry(Struct, frozen=True, array_like=True, gc=False):
         return print_partition_directory_name(self.topic, self.partition)
 
 
+class ArchivedRange(Struct, frozen=True, array_like=True, gc=False):
+    """The offsets of one partition in an archive. `epoch` is the leader epoch before the exclusive end, if known."""
+
+    partition: _Count
+    start_offset: _Count
+    end_offset: _Count
+    epoch: int | None
+
+
+class ArchivePlan(Struct, frozen=True, kw_only=True, tag_field="format", tag="exactlog-archive"):
+    """What an archive holds. It is decided once, and stored in the label before any record is uploaded.
+
+    Attributes:
+        writer: a random id, which is part of the names of the objects with the records.
+        time_ms: when the archive was begun.
+    """
+
+    topic: _TopicName
+    topic_id: UUID
+    writer: Annotated[str, Meta(pattern=r"^[0-9a-f]{16}\Z")]
+    time_ms: _Count
+    ranges: tuple[ArchivedRange, ...]
+
+    @property
+    def ends(self) -> dict[TopicPartition, Offset]:
+        """The offsets to which the topic is trimmed."""
+        return {TopicPartition(self.topic, each.partition): Offset(each.end_offset) for each in self.ranges}
+
+
 class Manifest(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """One cut.
 
@@ -183,6 +214,8 @@ class Manifest(Struct, frozen=True, kw_only=True, omit_defaults=True):
         wrong_times: the ranges of `time_ms` that a wrong clock has produced, in this cut and all earlier ones.
         doubted_times: a range that counts as wrong until the broker clears its doubt.
         test_clock: whether a test broker took the cut, so that a time in the future is no mistake.
+        archive: set if this is the only cut of an archive.
+        records: the number of the archived topic's records.
     """
 
     series: str
@@ -199,6 +232,13 @@ class Manifest(Struct, frozen=True, kw_only=True, omit_defaults=True):
     wrong_times: tuple[TimeRange, ...] = ()
     test_clock: bool = False
     doubted_times: TimeRange | None = None
+    archive: ArchivePlan | None = None
+    records: _Count = 0
+
+    @property
+    def topics(self) -> set[str]:
+        """The names of its topics. The schemas in an archive only serve its records, and do not count."""
+        return {entry.topic for entry in self.partitions} if self.archive is None else {self.archive.topic}
 
     @property
     def taken_ms(self) -> int:
@@ -225,6 +265,18 @@ def parse_data_name(name: str) -> int | None:
     """Return the number of the cut for which a data object was uploaded, or None for any other name."""
     match = _DATA_NAME.match(name)
     return None if match is None else int(match[1])
+
+
+def encode_archive_label(plan: ArchivePlan) -> bytes:
+    return msgspec.json.encode(plan) + b"\n"
+
+
+def decode_archive_label(content: bytes) -> ArchivePlan | None:
+    """Return the plan in a label, or None if it is not the label of an archive."""
+    try:
+        return msgspec.json.decode(content, type=prepared(ArchivePlan))
+    except msgspec.DecodeError:
+        return None
 
 
 def encode_manifest(manifest: Manifest, *, format_version: int = FORMAT_VERSION) -> bytes:

@@ -85,7 +85,7 @@ def keep_records(
 
 
 def sliced_batch(header: BatchHeader, kept: KeptRecords, *, last_offset_delta: int) -> bytes:
-    """Build an uncompressed copy that may end at an earlier offset. It is for a response, and must not be stored."""
+    """Build an uncompressed copy that may end at an earlier offset. Producer state cannot be rebuilt from it."""
     return _pack(
         header,
         kept.content,

@@ -69,10 +69,11 @@ class BackupSource(PathSource):
                     f"cut {files.manifest.number} of {files.root} holds no topic {topic}",
                     hint=nearest_name_hint(topic, existing),
                 )
+        listed = files.manifest.topics
         self._partitions = {
             Path(name): TopicPartition(entry.topic, entry.partition)
             for name, entry in files.entries.items()
-            if self._options.selects_topic(entry.topic)
+            if self._options.selects_topic(entry.topic) and (self._options.topics or entry.topic in listed)
         }
 
     def _directory_of(self, topic_partition: TopicPartition) -> Path:

@@ -26,7 +26,7 @@ def topic_names(options: ReadOptions) -> list[str]:
     if options.reads_backup:
         backup = BackupReader(open_store(options.path or ""))
         cut = backup.choose(cut=options.backup_cut, time_ms=options.backup_time_ms)
-        names = {entry.topic for entry in cut.partitions}
+        names = cut.topics
     elif options.connection is None:
         names = _names_in(Path(options.path or ""))
     else:
