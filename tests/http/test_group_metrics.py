@@ -8,6 +8,8 @@ from http.client import HTTPConnection
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
+from exactlog.cli.main import main
+from exactlog.core.group.classic_group import ClassicGroup
 from exactlog.http import group_metrics, monitoring, trends
 from exactlog.http.operations import groups
 from exactlog.testing import Broker
@@ -114,3 +116,22 @@ def test_scrape_ends_when_its_client_disconnects(broker, monkeypatch):
         assert has_begun.wait(TIMEOUT_S)
 
     assert has_ended.wait(TIMEOUT_S)
+
+
+def test_scrape_does_not_visit_the_records_of_loaded_files(broker, monkeypatch):
+    with RawClient(broker.port) as raw:
+        topic = raw.create_topic()
+    for group in ("billing", "gone", "exactlog-sink-file-1", "exactlog-sink-file-2"):
+        commit_offset(broker, group, topic.name, 0)
+    assert main(["group", "delete", "gone", "--yes", "-b", broker.bootstrap_servers]) == 0
+    visited = set()
+
+    def spy(group, name):
+        visited.add(object.__getattribute__(group, "group_id"))
+        return object.__getattribute__(group, name)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(ClassicGroup, "__getattribute__", spy)
+        assert scrape(broker)["kafka_consumergroup_members"] == {"billing": 0}
+
+    assert visited == {"billing"}

@@ -13,7 +13,6 @@ from exactlog.broker.services import BrokerServices
 from exactlog.broker.topics.topic_registry import Topic
 from exactlog.core.group.committed_offsets import Group
 from exactlog.core.group.consumer_group import ConsumerGroup
-from exactlog.core.group.limits import is_sink_record
 from exactlog.core.group.shard import GroupShard
 from exactlog.core.model.ids import TopicPartition
 from exactlog.http.activity import SAMPLES_MAX
@@ -160,5 +159,5 @@ def _subscriptions(shard: GroupShard) -> Iterator[tuple[str, set[str]]]:
     for group in chain(running, (each for each in others if each is not None and not each.members)):
         if isinstance(group, ConsumerGroup):
             yield group.group_id, {name for each in group.subscribers for name in each.topics(group.matches)}
-        elif not is_sink_record(group.group_id):
+        else:
             yield group.group_id, set(group.subscribed_topics() or ())

@@ -195,6 +195,23 @@ def test_state_is_exported_to_transactions_json_within_a_second(tmp_path):
     assert (entry["state"], entry["partitions"]) == ("CompleteCommit", [])
 
 
+def test_export_has_only_the_open_ids_and_those_that_changed_last_also_after_a_restart(tmp_path, monkeypatch):
+    def exported_after(*names):
+        with RawClient(broker.port) as raw:
+            for name in names:
+                broker.clock.advance_ms(10)
+                producer = open_producer(raw, name, timeout_ms=900_000)
+                if name == "open":
+                    producer.produce((raw.create_topic(), 0, b"value"))
+        broker.restart()
+        return [each["transactional_id"] for each in export_of(tmp_path)["transactions"]]
+
+    monkeypatch.setattr("exactlog.core.transaction.transaction_table.RECENT_IDS_MAX", 3)
+    with Broker(tmp_path) as broker:
+        assert exported_after("open", "a", "b", "c", "d", "a") == ["a", "c", "d", "open"]
+        assert exported_after("b") == ["a", "b", "d", "open"]
+
+
 @pytest.mark.parametrize("content", [None, b"", b"{", b"[]", b'{"transactions": [{"transactional_id": "ghost"}]}'])
 def test_missing_or_corrupt_export_does_not_affect_startup(tmp_path, content):
     """The export is only a copy, and the broker never reads it."""

@@ -53,7 +53,7 @@ from exactlog.core.group.group_record import (
 )
 from exactlog.core.group.group_table import GroupTable
 from exactlog.core.group.joining import join
-from exactlog.core.group.limits import GroupLimits, is_write_record
+from exactlog.core.group.limits import GroupLimits, is_sink_record, is_write_record
 from exactlog.core.group.membership import heartbeat, leave, sync
 from exactlog.core.group.migration import reason_against_upgrade, record_consumer_group
 from exactlog.core.group.rebalancing import (
@@ -125,6 +125,8 @@ class GroupShard:
         self._latest = GroupTable()
         self._committed = GroupTable()
         self._groups: dict[str, ClassicGroup] = {}
+        self._reading_groups: dict[str, ClassicGroup] = {}
+        """The same without the records of sinks. Each loaded file leaves one, so periodic work must not visit those."""
         self._consumer_groups: dict[str, ConsumerGroup] = {}
         """No id is in both this and `_groups`."""
         self._rejecting_groups: dict[ProducerId, set[str]] = {}
@@ -168,8 +170,10 @@ class GroupShard:
             draft.respond(waiter, self._join_consumer_group(other, request, draft))
             return draft.decision()
         join(self._groups, request, waiter, new_id=self._new_id, draft=draft)
-        if other is not None and request.group_id in self._groups:
-            delete_membership(other, draft)
+        if request.group_id in self._groups:
+            self._index(self._groups[request.group_id])
+            if other is not None:
+                delete_membership(other, draft)
         return draft.decision()
 
     def _join_consumer_group(self, group: ConsumerGroup, request: JoinRequest, draft: Draft) -> JoinOutcome:
@@ -480,7 +484,12 @@ class GroupShard:
 
     @property
     def classic_groups(self) -> Iterable[ClassicGroup]:
-        return self._groups.values()
+        """The groups of the classic protocol, without the records of sinks and loads."""
+        return self._reading_groups.values()
+
+    @property
+    def sink_records(self) -> Iterable[ClassicGroup]:
+        return (group for group in self._groups.values() if is_sink_record(group.group_id))
 
     @property
     def consumer_groups(self) -> Iterable[ConsumerGroup]:
@@ -603,6 +612,7 @@ class GroupShard:
             for member_id in consumer_group.members:
                 cancel_timers(consumer_group, member_id, draft)
         self._latest, self._groups, self._consumer_groups = self._committed.copy(), {}, {}
+        self._reading_groups = {}
         self.shares = None
         for record in self._latest.live_records():
             self._replay_group(record)
@@ -632,7 +642,7 @@ class GroupShard:
         match record:
             case GroupMetadataRecord(group_id, metadata):
                 if metadata is None:
-                    self._groups.pop(group_id, None)
+                    self._remove_classic(group_id)
                     self.delays_ms.pop(group_id, None)
                 else:
                     self._group(group_id).replay(metadata)
@@ -653,7 +663,7 @@ class GroupShard:
         group.replay(record)
         if record.value is not None:
             self._consumer_groups[group_id] = group
-            self._groups.pop(group_id, None)
+            self._remove_classic(group_id)
         elif group.is_deleted:
             self._consumer_groups.pop(group_id, None)
             self.delays_ms.pop(group_id, None)
@@ -672,7 +682,19 @@ class GroupShard:
             self._group(group_id)
 
     def _group(self, group_id: str) -> ClassicGroup:
-        return self._groups.setdefault(group_id, ClassicGroup(group_id))
+        group = self._groups.get(group_id)
+        if group is None:
+            group = self._groups[group_id] = ClassicGroup(group_id)
+            self._index(group)
+        return group
+
+    def _index(self, group: ClassicGroup) -> None:
+        if not is_sink_record(group.group_id):
+            self._reading_groups[group.group_id] = group
+
+    def _remove_classic(self, group_id: str) -> None:
+        self._groups.pop(group_id, None)
+        self._reading_groups.pop(group_id, None)
 
     def _member_group(self, group_id: str) -> tuple[ClassicGroup | None, ErrorCode]:
         """Look up a member's group. Also return the error to send if the group is None."""

@@ -13,7 +13,6 @@ from uuid import UUID
 from msgspec import Struct
 
 from exactlog.broker.handling.turns import CHEAP_ENTRIES_PER_TURN, in_turns
-from exactlog.core.group.limits import is_sink_record
 from exactlog.core.group.shard import GroupShard
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.error_code import ErrorCode
@@ -52,8 +51,10 @@ async def group_positions(
     async for shard in in_turns(await group_shards(caller), 1):
         member_counts = {
             each.group_id: len(each.members)
-            async for each in in_turns(list(shard.classic_groups), CHEAP_ENTRIES_PER_TURN)
-            if each.group_id not in without and (with_sinks or not is_sink_record(each.group_id))
+            async for each in in_turns(
+                [*shard.classic_groups, *(shard.sink_records if with_sinks else ())], CHEAP_ENTRIES_PER_TURN
+            )
+            if each.group_id not in without
         }
         member_counts |= {
             each.group_id: len(each.members) for each in shard.consumer_groups if each.group_id not in without
@@ -71,7 +72,8 @@ async def abandoned_groups(caller: Caller, *, except_newest: int) -> set[str]:
     newest: list[tuple[int, str]] = []
     found = set()
     for shard in await group_shards(caller):
-        async for group_id in in_turns(shard.group_ids(), CHEAP_ENTRIES_PER_TURN):
+        group_ids = [each.group_id for each in shard.classic_groups] + [each.group_id for each in shard.consumer_groups]
+        async for group_id in in_turns(group_ids, CHEAP_ENTRIES_PER_TURN):
             if idle_ms := shard.abandoned_ms(group_id, now_ms=now_ms):
                 heappush(newest, (-idle_ms, group_id))
                 if len(newest) > except_newest:
