@@ -378,3 +378,36 @@ def test_share_group_is_configured_described_reset_and_deleted(run, exactlog_bro
         assert worker.progress() == (0, 4)
         assert run("group", "delete", group, "--yes").value["deleted"]
         assert worker.progress() == (-1, -1)
+
+
+def test_describe_names_the_command_that_removes_the_lag_of_a_topic_that_a_running_group_has_left(
+    run, exactlog_broker, left_group, topic
+):
+    assert "delete-offsets" not in run("group", "describe", left_group).err
+    successor = f"{topic}-v2"
+    run("produce", successor, stdin=b"a\n")
+    run("group", "reset-offsets", left_group, successor, "--to", "start")
+    with Member(exactlog_broker.bootstrap_servers, left_group, successor):
+        (hint,) = run("group", "describe", left_group).err.splitlines()
+        command = shlex.split(hint.partition(": exactlog ")[2])
+        assert run(*command).error["code"] == "usage"
+
+        (deleted,) = run(*command, "--yes").value
+
+        assert (deleted["topic"], deleted["partition"], deleted["committed_offset"]) == (topic, 0, 2)
+        described = run("group", "describe", left_group)
+        assert ([each["topic"] for each in described.value["offsets"]], described.err) == ([successor], "")
+        assert run(*command, "--yes").error["code"] == "not-found"
+        assert run("group", "delete-offsets", left_group, successor, "--yes").error["kafka_error"] == 86
+
+
+def test_offsets_of_a_share_group_are_deleted_in_one_topic(run, exactlog_broker, exactlog_group, topic):
+    other = f"{topic}-v2"
+    run("produce", other, stdin=b"a\n")
+    run("group", "config", exactlog_group, "-c", "share.auto.offset.reset=earliest")
+    run("group", "reset-offsets", exactlog_group, topic, other, "--to", "1")
+
+    (deleted,) = run("group", "delete-offsets", exactlog_group, topic, "--yes").value
+
+    assert (deleted["topic"], deleted["committed_offset"]) == (topic, 1)
+    assert [each["topic"] for each in run("group", "describe", exactlog_group).value["offsets"]] == [other]

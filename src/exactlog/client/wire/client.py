@@ -77,6 +77,7 @@ class WireClient:
         self.commit_offsets = group_admin.commit_offsets
         self.alter_share_offsets = group_admin.alter_share_offsets
         self.delete_offsets = group_admin.delete_offsets
+        self.delete_share_offsets = group_admin.delete_share_offsets
         transaction_admin = WireTransactionAdmin(self._cluster, self._transactions, settings)
         self.list_transactions = transaction_admin.list_transactions
         self.describe_transaction = transaction_admin.describe_transaction

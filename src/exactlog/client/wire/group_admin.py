@@ -16,6 +16,7 @@ from exactlog.client.wire.rejections import as_error_code, check, rejection, sin
 from exactlog.client.wire.retries import retry
 from exactlog.client.wire.share_admin import (
     NO_SUCH_GROUP,
+    delete_start_offsets,
     describe_share_group,
     has_share_settings,
     read_group_settings,
@@ -234,6 +235,11 @@ class WireGroupAdmin:
         check_offsets(offsets)
         what = f"set offsets of share group {group_id}"
         await self._retry(what, lambda: set_start_offsets(self._coordinators, group_id, offsets, what))
+
+    async def delete_share_offsets(self, group_id: str, topic: str) -> None:
+        """See `GroupAdmin`."""
+        what = f"delete offsets of share group {group_id}"
+        await self._retry(what, lambda: delete_start_offsets(self._coordinators, group_id, topic, what))
 
     async def delete_offsets(self, group_id: str, places: Collection[TopicPartition]) -> None:
         """See `GroupAdmin`."""

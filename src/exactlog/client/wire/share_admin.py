@@ -12,6 +12,7 @@ from exactlog.core.model.authorization import Operation
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.ids import LeaderEpoch, Offset, TopicPartition
 from exactlog.core.protocol.api_keys import ApiKey
+from exactlog.core.protocol.messages import delete_share_group_offsets as deletion
 from exactlog.core.protocol.messages.alter_share_group_offsets import (
     AlterShareGroupOffsetsRequest,
     AlterShareGroupOffsetsResponse,
@@ -142,6 +143,18 @@ async def set_start_offsets(
             coordinators.check(
                 group_id, each.error_code, what, f"{topic.topic_name}-{each.partition_index}", needs=needs
             )
+
+
+async def delete_start_offsets(coordinators: Coordinators, group_id: str, topic: str, what: str) -> None:
+    """Delete the progress in one topic of a share group that has no members."""
+    request = deletion.DeleteShareGroupOffsetsRequest(
+        group_id=group_id, topics=(deletion.RequestTopic(topic_name=topic),)
+    )
+    response = await _send(coordinators, group_id, request, deletion.DeleteShareGroupOffsetsResponse)
+    needs = [on_group(Operation.DELETE, group_id)]
+    coordinators.check(group_id, response.error_code, what, response.error_message, needs=needs)
+    result = single_result(response.responses, what)
+    coordinators.check(group_id, result.error_code, what, topic, needs=[on_topic(Operation.READ, topic)])
 
 
 async def _describe_settings(coordinators: Coordinators, group_id: str, what: str) -> DescribeConfigsResult:
