@@ -18,6 +18,7 @@ from confluent_kafka.admin import AdminClient, NewPartitions, NewTopic
 
 from demo.served_broker import EXACTLOG, ServedBroker
 from exactlog.cli.main import main
+from exactlog.core.deltalog.commit_journal_format import HEADER_BYTES
 from exactlog.core.protocol.messages.offset_commit import (
     OffsetCommitRequest,
     OffsetCommitRequestPartition,
@@ -248,6 +249,13 @@ def exhaust_and_free(disk, resource):
         with urllib.request.urlopen(f"{broker.ready['http_url']}/metrics", timeout=60) as response:
             return float(re.search(rf"^exactlog_{name} (.+)", response.read().decode(), re.MULTILINE)[1])
 
+    def has_empty_journal():
+        with suppress(FileNotFoundError):
+            return [path.stat().st_size <= HEADER_BYTES for path in (disk / "data" / "journal").iterdir()] in (
+                [],
+                [True],
+            )
+
     def exhaust(prefix):
         with suppress(OSError):
             for number in itertools.count():
@@ -258,6 +266,7 @@ def exhaust_and_free(disk, resource):
         assert main(["topic", "create", "scratch", "-p", "100", "-b", address]) == 0
         assert write(address, ["scratch"] * 20, 500_000) == write(address, ["orders"]) == {"OK"}
         assert metric("write_failures_total") == 0
+        wait_until(has_empty_journal)  # Its deletion would otherwise make room.
         exhaust("a")
         assert main(["topic", "create", "another", "-b", address, "--timeout", "2s"]) != 0
         assert metric("write_failures_total") > 0
