@@ -167,6 +167,8 @@ class _Forecaster:
             if retention.ms is None:
                 raise
             self.forecast.unknown.append(f"The freed disk space is unknown: {error}.")
+            if retention.bytes_max is not None:
+                self.forecast.unknown.append("The effect of retention.bytes on groups is unknown too.")
             expired = await self._offsets_at(time.time_ns() // 1_000_000 - retention.ms, await self._partitions())
             return dict.fromkeys(expired, 0), expired
         counts = {key: _count_removable(each, retention, stored) for key, each in by_key.items()}

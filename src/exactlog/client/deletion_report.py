@@ -62,7 +62,9 @@ def _conditions(room: Room) -> list[str]:
     if room.next_in_ms is not None:
         conditions.append(f"in about {_time(room.next_in_ms)}")
     if room.next_after_bytes is not None:
-        conditions.append(f"once each partition has up to {format_size(room.next_after_bytes)} more in newer segments")
+        conditions.append(
+            f"after up to {format_size(room.next_after_bytes)} of writes to each partition's later segments"
+        )
     return conditions
 
 

@@ -263,6 +263,7 @@ def test_broker_that_lists_no_segments_still_gets_its_groups_named(month, monkey
 
     assert "The freed disk space is unknown" in report
     assert losses(report)[0].startswith("Group slow loses 3 unread records if")
+    assert "retention.bytes on groups is unknown" in month.run("alter -c retention.bytes=1000000")
 
 
 def test_unavailable_coordinator_does_not_fail_a_trim(month, monkeypatch):
