@@ -13,7 +13,7 @@ _SWEEP_MS: Final = 100
 
 
 def free_coordinator_logs(services: BrokerServices) -> None:
-    """Tell the coordinators whether the disk is nearly full, and delete their old files for as long as it is."""
+    """Notify the coordinators whether the disk is nearly full, and delete their old files for as long as it is."""
     is_tight = services.disk_reserve.is_tight
     for coordinator in (services.groups, services.transactions):
         for runner in coordinator.runners():

@@ -10,7 +10,7 @@ from exactlog.cli.arguments.completion_names import complete_groups, complete_to
 from exactlog.cli.client import run_with_client
 from exactlog.cli.errors import InvalidUsageError
 from exactlog.cli.formats.output import Row, write_rows
-from exactlog.cli.settings import Settings
+from exactlog.cli.settings import Command, Settings
 from exactlog.client.groups import GroupDescription
 from exactlog.client.offset_reset import offsets_of
 from exactlog.client.ports import Client
@@ -22,7 +22,7 @@ from exactlog.core.model.ids import TopicPartition
 _COLUMNS: Final = ("topic", "partition", "committed_offset", "deleted")
 
 
-@click.command("delete-offsets")
+@click.command("delete-offsets", cls=Command)
 @click.argument("group_id", metavar="GROUP", shell_complete=complete_groups)
 @click.argument("topic", shell_complete=complete_topics)
 @click.option("--yes", is_flag=True, help="Confirm the deletion.")
