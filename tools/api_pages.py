@@ -22,7 +22,7 @@ ERRORS = "exactlog.errors"
 ENTRY_POINTS = {
     "exactlog.backup": ("create_backup", "restore_backup", "verify_backup", "list_cuts"),
     "exactlog.client": ("connect", "Client"),
-    "exactlog.eos": ("Processor", "ProcessorTransaction", "transaction_sync", "transaction"),
+    "exactlog.eos": ("Processor", "ProcessorTransaction", "Outbox", "transaction_sync", "transaction"),
     "exactlog.errors": ("ExactlogError",),
     "exactlog.journal": (
         "Journals",

@@ -75,7 +75,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        workload: [commands, feeds, feeds --real-time, wal, processor, proxy, exports]
+        workload: [commands, feeds, feeds --real-time, wal, processor, proxy, exports, outbox]
     steps:
       - uses: actions/checkout@v7
       - uses: actions/setup-python@v7

@@ -32,6 +32,7 @@ COMMANDS: Final = {
     "produce": ("exactlog.cli.commands.produce", "Write records from arguments, standard input or a file."),
     "consume": ("exactlog.cli.commands.consume", "Read records from a topic."),
     "group": ("exactlog.cli.commands.group", "Manage consumer and share groups, and redrive dead letters."),
+    "outbox": ("exactlog.cli.commands.outbox", "Publish the records that an application stores in its database."),
     "txn": ("exactlog.cli.commands.txn", "Inspect transactions, find hanging ones and abort them."),
     "schema": ("exactlog.cli.commands.schema", "List, show, register, check and copy schemas."),
     "log": ("exactlog.cli.commands.log", "Read and maintain a data directory without a broker."),

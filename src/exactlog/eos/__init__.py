@@ -5,8 +5,8 @@
 
     Processor("127.0.0.1:9092", group="billing", topics=["orders"], handle=bill).run()
 
-`transaction` and `transaction_sync` are for a loop of your own. See docs/transactions.md. A client library is imported
-only when it is used.
+`transaction` and `transaction_sync` are for a loop of your own. See docs/transactions.md. `Outbox` publishes the
+changes of a SQL database; see docs/outbox.md. A client library is imported only when it is used.
 """
 
 from exactlog.core.model.errors import ConfigError, DataLossError, LogChangedError
@@ -22,6 +22,9 @@ from exactlog.eos.errors import (
     RetriableError,
     TransactionError,
 )
+from exactlog.eos.outbox.outbox import Outbox
+from exactlog.eos.outbox.relay import Relay
+from exactlog.eos.outbox.tables import OutboxBacklog, RejectedRow
 from exactlog.eos.processing.batch import ProcessorTransaction
 from exactlog.eos.processing.processor import Processor
 from exactlog.eos.processing.status import ProcessorStatus
@@ -35,12 +38,16 @@ __all__ = [
     "FencedError",
     "InputLostError",
     "LogChangedError",
+    "Outbox",
+    "OutboxBacklog",
     "OutcomeUnknownError",
     "Processor",
     "ProcessorStatus",
     "ProcessorTransaction",
     "RebalancedError",
     "RecordFailedError",
+    "RejectedRow",
+    "Relay",
     "RetriableError",
     "StoreAccessError",
     "StoreRejectedError",

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 def collector(*workers: object) -> "Collector":
-    """Return the metrics of some `Processor`s and `Journals` as a collector, for a prometheus-client registry.
+    """Return the metrics of some `Processor`s, `Relay`s and `Journals` as a prometheus-client collector.
 
     Pass all workers in one call, because a registry accepts each metric's name only once.
 
@@ -34,14 +34,14 @@ def collector(*workers: object) -> "Collector":
 
 @contextmanager
 def serve_metrics(address: str | int, *workers: object) -> Iterator[None]:
-    """Serve `/metrics` and `/livez` for some `Processor`s and `Journals` during a `with` block.
+    """Serve `/metrics` and `/livez` for some `Processor`s, `Relay`s and `Journals` during a `with` block.
 
-    `/livez` responds with 200 while each processor's `status().is_healthy`, and otherwise with 503. The server runs
-    on a thread of its own, and has no login.
+    `/livez` responds with 200 while each processor's and relay's `status().is_healthy`, and otherwise with 503. The
+    server runs on a thread of its own, and has no login.
 
     Args:
         address: `PORT` or `HOST:PORT`. The default host is 127.0.0.1, which other machines and containers cannot reach.
-        workers: the processors and journals. A `Journals` has the metrics of its projections.
+        workers: the processors, relays and journals. A `Journals` has the metrics of its projections.
 
     Raises:
         ConfigError: the address is malformed or in use, or an argument is not such a worker.
@@ -57,7 +57,7 @@ def _registry_of(worker: object) -> Registry:
     registry = getattr(getattr(worker, "metrics", None), "registry", None)
     if not isinstance(registry, Registry):
         raise ConfigError(
-            f"a worker must be a Processor or an open Journals, not {type(worker).__name__}",
+            f"a worker must be a Processor, a Relay or an open Journals, not {type(worker).__name__}",
             hint="Pass each worker as an argument of its own. For a projection, pass its Journals.",
         )
     return registry

@@ -5,15 +5,12 @@ import re
 import sqlite3
 import subprocess
 import sys
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from types import SimpleNamespace
 
 import pytest
-from confluent_kafka import Producer
 from sqlalchemy.ext.asyncio import create_async_engine
 
-from exactlog.testing import Broker
 from tests.architecture.snippets import blocks
 from tests.architecture.tree import PROJECT
 from tests.conformance.eos import processors
@@ -21,7 +18,7 @@ from tests.conformance.eos.processors import ORDERS, copy, final_invoices, invoi
 from tests.contract.positions.logs import ChangingLog
 from tests.peers.gate import skip_without_peer
 from tests.peers.pgbouncer import pgbouncer
-from tests.support.waiting import TIMEOUT_S, wait_until
+from tests.support.waiting import wait_until
 
 broker = processors.broker
 start = processors.start
@@ -97,49 +94,6 @@ def test_django_command_bills_once(exactlog_sweep, tmp_path):
     with closing(sqlite3.connect(tmp_path / "shop.db")) as db:
         rows = db.execute("SELECT id, cents FROM shop_invoice").fetchall()
     assert [tuple(json.loads(each).values()) for each in invoices(broker)] == rows == [(1, 10), (2, 20), (3, 30)]
-
-
-@pytest.mark.slow
-def test_order_that_the_relay_sends_twice_is_billed_once(tmp_path):
-    shop = module("outbox")
-    with Broker() as broker, closing(sqlite3.connect(tmp_path / "shop.db")) as db:
-        producer = Producer({**broker.client_config(), "transactional.id": "relay"})
-        db.executescript(shop.TABLES)
-        shop.place_order(db, 10)
-        db.execute("PRAGMA query_only = ON")
-        with pytest.raises(sqlite3.OperationalError):
-            shop.relay(db, producer)
-        db.execute("PRAGMA query_only = OFF")
-        shop.place_order(db, 20)
-        for _ in range(2):
-            shop.relay(db, producer)
-
-        processor(broker, shop.bill, database=f"sqlite:///{tmp_path}/shop.db").run(follow=False)
-
-        assert [each.value for each in broker.records("orders")] == [b"10", b"10", b"20"]
-        assert invoices(broker) == [b"10", b"20"]
-
-
-def test_slower_of_two_relays_does_not_delete_a_new_order(tmp_path):
-    def relay(name):
-        producer = Producer({**broker.client_config(), "transactional.id": name, "log_level": 0})
-        producer.list_topics("orders")
-        with closing(sqlite3.connect(tmp_path / "shop.db")) as own:
-            shop.relay(own, producer)
-
-    shop = module("outbox")
-    with Broker() as broker, closing(sqlite3.connect(tmp_path / "shop.db")) as db, ThreadPoolExecutor() as threads:
-        db.executescript(shop.TABLES)
-        shop.place_order(db, 10)
-        with broker.faults.delay("EndTxn", TIMEOUT_S * 1_000, transactional_id="slow") as commit:
-            slow = threads.submit(relay, "slow")
-            commit.wait_for_hits()
-            relay("quick")
-            shop.place_order(db, 20)
-        slow.result()
-        relay("quick")
-
-        assert [each.value for each in broker.records("orders", 3)] == [b"10", b"10", b"20"]
 
 
 @pytest.mark.peer

@@ -24,6 +24,7 @@ NUMBER = re.compile(r".*_(ms|s|min|max|size|count|after|lines)|bytes_per_.*|limi
 
 CONSTRUCTED = (
     client.ClientSettings,
+    eos.Outbox,
     eos.Processor,
     eos.Transaction,
     journal.JournalSettings,

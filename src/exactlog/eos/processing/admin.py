@@ -128,7 +128,7 @@ class TopicAdmin:
             if error.args[0].name() == "TOPIC_AUTHORIZATION_FAILED":
                 warn_of_hidden_settings(_logger, topic, purpose)
             else:
-                _logger.info("The processor cannot read the settings of topic %s: %s", topic, error.args[0].str())
+                _logger.info("Cannot read the settings of topic %s: %s", topic, error.args[0].str())
             return {}
         return {name: entry.value for name, entry in entries.items()}
 
@@ -230,15 +230,15 @@ class TopicAdmin:
     def _create_for_failures(self, topic: str, configs: Mapping[str, str]) -> None:
         """Lift the size limit if the broker allows it, because a letter or a retry is larger than its record."""
         try:
-            self._create(topic, {**configs, "max.message.bytes": str(RECORD_BYTES_MAX)})
+            self.create(topic, {**configs, "max.message.bytes": str(RECORD_BYTES_MAX)})
         except KafkaException as error:
             if error.args[0].name() not in _REJECTED_SETTING:
                 raise
             _logger.info("The topic %s gets the default size limit: %s", topic, error.args[0].str())
-            self._create(topic, configs)
+            self.create(topic, configs)
 
-    def _create(self, topic: str, configs: Mapping[str, str]) -> None:
-        new = NewTopic(topic, num_partitions=-1, config=dict(configs))
+    def create(self, topic: str, configs: Mapping[str, str], *, partitions: int = -1) -> None:
+        new = NewTopic(topic, num_partitions=partitions, config=dict(configs))
         self._result(self._connected().create_topics([new], request_timeout=_CREATE_TIMEOUT_S)[topic])
 
     def _may_exist(self, topic: str) -> bool:

@@ -26,7 +26,7 @@ BAD_RECORD: Final = frozenset(
     }
 )
 MISSING_TOPIC: Final = frozenset({"UNKNOWN_TOPIC_OR_PART", "_UNKNOWN_TOPIC"})
-_PERMANENT: Final = frozenset(
+PERMANENT: Final = frozenset(
     {
         *(f"{resource}_AUTHORIZATION_FAILED" for resource in ("TOPIC", "GROUP", "CLUSTER", "TRANSACTIONAL_ID")),
         *("INVALID_TRANSACTION_TIMEOUT", "INVALID_SESSION_TIMEOUT", "INVALID_GROUP_ID", "INCONSISTENT_GROUP_PROTOCOL"),
@@ -166,7 +166,7 @@ def raise_if_unwritable(error: KafkaError, topic: str | None) -> None:
 
 def raise_if_permanent(error: KafkaError, doing: str) -> None:
     """Raise `FatalError` if new clients would get the same error."""
-    if error.name() in _PERMANENT:
+    if error.name() in PERMANENT:
         raise FatalError(
             naming_permission(f"{doing}: {error.str()}", code_of(error.code())),
             kafka_error=code_of(error.code()),

@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING
 
-from exactlog.journal.stores.alembic_filter import keep_store_tables
+from exactlog.sql.alembic_filter import keep_own_tables
 from exactlog.sql.sqlalchemy_table import declare_table
 from exactlog.sql.state_table import TABLE
 
@@ -16,5 +16,5 @@ def positions_table(metadata: "MetaData") -> "Table":
     Alembic's autogenerate then keeps the table, and those of an event journal store in the same database.
     `metadata.drop_all` gives every projection a fresh start.
     """
-    keep_store_tables()
+    keep_own_tables()
     return declare_table(metadata, TABLE)

@@ -1,0 +1,160 @@
+"""A relay's side of the broker: it fences earlier relays, reads their marks, and commits batches with new ones."""
+
+from collections.abc import Callable, Generator, Sequence
+from contextlib import closing
+from time import monotonic
+from typing import Any, Final
+
+from confluent_kafka import KafkaError, KafkaException, TopicPartition, cimpl
+
+from exactlog.core.model.errors import ConfigError
+from exactlog.eos.errors import FatalError, code_of
+from exactlog.eos.outbox.job import RelayJob
+from exactlog.eos.outbox.outbox_format import MARK_KEY, Mark, decode, encode
+from exactlog.eos.processing.admin import TopicAdmin
+from exactlog.eos.processing.batch import Output
+from exactlog.eos.processing.certificates import CertificateWatch, describe_failure
+from exactlog.eos.processing.interruptions import AbortedError, OutputRejectedError, RestartNeededError
+from exactlog.eos.processing.producer import BAD_RECORD, MISSING_TOPIC, TOO_LARGE, OutputProducer
+
+_STEP_S: Final = 0.25
+_MARK_SETTINGS: Final = {"cleanup.policy": "compact", "min.compaction.lag.ms": str(7 * 86_400_000)}
+"""The last mark never expires, and a week of earlier ones shows which rows of a restored database are published."""
+_BAD_TOPIC: Final = MISSING_TOPIC | {"TOPIC_AUTHORIZATION_FAILED", "TOPIC_EXCEPTION"}
+_REJECTIONS: Final = _BAD_TOPIC | BAD_RECORD | {"POLICY_VIOLATION"}
+
+
+class TopicRejectedError(OutputRejectedError):
+    """A topic of the batch is missing or denied, so it would reject every record."""
+
+
+class MarkedLog:
+    """The clients of one turn. After any error the turn ends, because only a new producer settles the transaction.
+
+    `keep_alive` is called during long waits. It renews the lease, and raises an exception to end the wait.
+
+    Attributes:
+        end_offset: the offset that the next mark must get.
+    """
+
+    def __init__(self, job: RelayJob, admin: TopicAdmin, keep_alive: Callable[[], None]) -> None:
+        self._job = job
+        self._topic = job.mark_topic
+        self._admin = admin
+        self._keep_alive = keep_alive
+        self._timeout_s: float = job.settings.producer["transaction.timeout.ms"] / 1000
+        self._start_offset = self.end_offset = 0
+        certificates = CertificateWatch(job.settings.producer, job.waits)
+        try:
+            self.producer = OutputProducer(job.settings.producer, certificates, is_traced=True)
+        except KafkaException as error:
+            raise ConfigError(f"confluent-kafka rejects the settings: {error.args[0].str()}") from error
+
+    def open(self) -> None:
+        """Fence every earlier relay, which commits or aborts its transaction, and then find the end of the marks."""
+        deadline = monotonic() + self._timeout_s
+        while (error := self._try_to_fence()) is not None:
+            if error.name() == "_AUTHENTICATION" or monotonic() > deadline:
+                raise KafkaException(KafkaError(error.code(), describe_failure(error.str())))
+            self._keep_alive()
+        if not self._admin.is_visible(self._topic):
+            self._create_topic()
+        history = self._admin.ranges([(self._topic, 0)])[self._topic, 0]
+        self._start_offset, self.end_offset = history.start_offset, history.end_offset
+
+    def check_retention(self) -> None:
+        configs = self._admin.configs(self._topic, purpose="check that the outbox's last mark never expires")
+        is_limited = any(configs.get(key, "-1") != "-1" for key in ("retention.ms", "retention.bytes"))
+        if is_limited and "delete" in configs.get("cleanup.policy", ""):
+            settings = " ".join(f"-c {key}={value}" for key, value in _MARK_SETTINGS.items())
+            raise ConfigError(
+                f"retention can delete the last mark in {self._topic}, which shows what the relay has published",
+                hint=f"Run `exactlog topic alter {self._topic} {settings}`.",
+            )
+
+    def marks(self, offset: int) -> Generator[tuple[int, Mark]]:
+        """Yield the committed marks from an offset on, each with its own offset."""
+        position, deadline = max(offset, self._start_offset), monotonic() + self._timeout_s
+        if position >= self.end_offset:
+            return
+        with closing(cimpl.Consumer(self._job.settings.consumer | {"fetch.wait.max.ms": 10})) as consumer:
+            consumer.assign([TopicPartition(self._topic, 0, position)])
+            while position < self.end_offset:
+                self._keep_alive()
+                if monotonic() > deadline:
+                    raise RestartNeededError(f"no mark has arrived from {self._topic} for {self._timeout_s:g} s")
+                record: Any = consumer.poll(_STEP_S)
+                error = None if record is None else record.error()
+                if record is None or (error and error.name() == "GROUP_AUTHORIZATION_FAILED"):
+                    continue  # librdkafka insists on a group, but nothing uses it
+                if error and error.name() != "_PARTITION_EOF":
+                    raise KafkaException(error)
+                if not error and record.key() == MARK_KEY:
+                    where = f"the mark at offset {record.offset()} of {self._topic}"
+                    yield record.offset(), decode(Mark, record.value() or b"", where=where)
+                position, deadline = record.offset() + (not error), monotonic() + self._timeout_s
+
+    def commit(self, mark: Mark, outputs: Sequence[Output]) -> int:
+        """Commit records with their mark, and return its offset. An `AbortedError` is due to the records."""
+        producer = self.producer
+        reports, offsets = producer.reports, []
+
+        def on_delivery(error: KafkaError | None, record: Any) -> None:  # noqa: ANN401  a Message
+            reports.on_delivery(error, record)
+            offsets.append(record.offset())
+
+        producer.begin()
+        try:
+            producer.client.produce(self._topic, encode(mark), MARK_KEY, 0, on_delivery=on_delivery)
+            producer.produce(outputs)
+            producer.flush(monotonic() + self._timeout_s)
+            if reports.undelivered is not None:
+                raise KafkaException(reports.undelivered[1])
+        except KafkaException as failure:
+            raise self._explained(failure.args[0], outputs) from failure
+        # The mark and its commit marker take one offset each. Any other offset means that the log went back, or has a
+        # mark that this relay has not compared.
+        if offsets != [self.end_offset]:
+            raise RestartNeededError(f"the mark was not acknowledged at offset {self.end_offset} of {self._topic}")
+        producer.client.commit_transaction(self._timeout_s)
+        self.end_offset += 2
+        return self.end_offset - 2
+
+    def close(self) -> None:
+        self.producer.close()
+
+    def _try_to_fence(self) -> KafkaError | None:
+        try:
+            self.producer.client.init_transactions(_STEP_S)
+        except KafkaException as failure:
+            if not failure.args[0].retriable():
+                raise
+            self.producer.client.poll(0)
+            error: KafkaError = self.producer.reports.connection_error or failure.args[0]
+            return error
+        return None
+
+    def _create_topic(self) -> None:
+        try:
+            self._admin.create(self._topic, _MARK_SETTINGS, partitions=1)
+        except KafkaException as failure:
+            error = failure.args[0]
+            if error.name() in {"TOPIC_AUTHORIZATION_FAILED", "POLICY_VIOLATION", "INVALID_CONFIG"}:
+                settings = " and ".join(f"{key}={value}" for key, value in _MARK_SETTINGS.items())
+                raise FatalError(
+                    f"cannot find or create the topic {self._topic}: {error.str()}",
+                    kafka_error=code_of(error.code()),
+                    hint=f"Create it with {settings}, or allow the user to. The user needs read and write on it.",
+                ) from failure
+            if error.name() != "TOPIC_ALREADY_EXISTS":
+                raise
+
+    def _explained(self, error: KafkaError, outputs: Sequence[Output]) -> Exception:
+        topic, error = self.producer.reports.undelivered or (None, error)
+        if error.name() not in _REJECTIONS:  # librdkafka reports the records of a denied topic only as purged
+            topic, error = None, self.producer.abortable_error() or error
+        if error.name() not in _REJECTIONS or not outputs:
+            return KafkaException(error)
+        if error.name() in TOO_LARGE and self.producer.shrink_batches(topic, outputs):
+            return AbortedError(f"cannot send to {topic}: {error.str()}; the producer now sends smaller batches")
+        return (TopicRejectedError if error.name() in _BAD_TOPIC else OutputRejectedError)(error.str())

@@ -1,0 +1,251 @@
+"""`Outbox.send` with each kind of connection, its ids, and the outbox's tables."""
+
+import sqlite3
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AsyncExitStack, ExitStack, closing
+from uuid import UUID
+
+import aiosqlite
+import asyncpg
+import psycopg
+import pytest
+from alembic.autogenerate import compare_metadata
+from alembic.migration import MigrationContext
+from alembic.operations import Operations
+from sqlalchemy import MetaData, create_engine
+from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session, async_sessionmaker, create_async_engine
+from sqlalchemy.orm import Session, scoped_session, sessionmaker
+
+from exactlog.eos import ConfigError, Outbox
+from tests.conformance.eos import outboxes
+from tests.conformance.eos.outboxes import Shop, on_postgres, on_sqlite
+from tests.support.waiting import wait_until
+
+url, shop = outboxes.url, outboxes.shop
+
+DJANGO_PROGRAM = """
+import sys
+from urllib.parse import urlsplit
+
+import django
+from django.conf import settings
+from django.db import connection, migrations, transaction
+from exactlog.eos import ConfigError, Outbox
+
+url = urlsplit(sys.argv[1])
+login = {"USER": url.username, "PASSWORD": url.password, "HOST": url.hostname, "PORT": url.port}
+engine = "django.db.backends." + url.scheme.replace("sqlite", "sqlite3")
+settings.configure(DEBUG=True, DATABASES={"default": {"ENGINE": engine, "NAME": url.path[1:], **login}})
+django.setup()
+outbox = Outbox(sys.argv[1], name="shop")
+with connection.schema_editor() as editor:
+    migrations.RunSQL(outbox.schema_sql()).database_forwards("shop", editor, None, None)
+with transaction.atomic():
+    outbox.send(connection, "orders", "undone", id=1)
+    transaction.set_rollback(True)
+with transaction.atomic():
+    print(outbox.send(connection, "orders", "kept", id=1), outbox.send(connection, "orders", "repeat", id=1))
+try:
+    outbox.send(connection, "orders", "alone")
+except ConfigError:
+    print("rejected")
+"""
+
+
+def stored(shop):
+    return [bytes(value) for (value,) in shop.execute("SELECT value FROM exactlog_outbox ORDER BY number")]
+
+
+def engine_url(url, driver):
+    return url.replace(":", f"+{driver}:", 1)
+
+
+def blocking_connection(shop, kind, stack, **options):
+    if kind == "driver":
+        return stack.enter_context(closing(shop.connect()))
+    engine = create_engine(engine_url(shop.url, "pysqlite" if "sqlite" in shop.url else "psycopg"), **options)
+    stack.callback(engine.dispose)
+    opened = {"connection": engine.connect, "session": lambda: Session(engine)}
+    return stack.enter_context(closing(opened.get(kind, lambda: scoped_session(sessionmaker(engine)))()))
+
+
+async def async_connection(shop, kind, stack, **options):
+    is_sqlite = shop.url.startswith("sqlite")
+    if kind == "driver":
+        db = await (aiosqlite.connect(shop.url[10:]) if is_sqlite else psycopg.AsyncConnection.connect(shop.url))
+    else:
+        driver = "aiosqlite" if is_sqlite else "psycopg" if kind == "connection" else "asyncpg"
+        engine = create_async_engine(engine_url(shop.url, driver), **options)
+        stack.push_async_callback(engine.dispose)
+        scoped = async_scoped_session(async_sessionmaker(engine), lambda: None)
+        db = await engine.connect() if kind == "connection" else AsyncSession(engine) if kind == "session" else scoped
+    stack.push_async_callback(db.close)
+    return db
+
+
+@pytest.mark.parametrize("kind", ["driver", "connection", "session", "scoped"])
+def test_send_commits_and_rolls_back_with_its_connection(shop, kind):
+    with ExitStack() as stack:
+        db = blocking_connection(shop, kind, stack)
+        assert shop.outbox.send(db, "orders", "undone", id=1)
+        db.rollback()
+        results = [shop.outbox.send(db, "orders", each, id=1) for each in ("kept", "repeat")]
+        results.append(shop.outbox.send(db, "orders", b"\0%s?", key=b"\xff", headers={"by": None}))
+        assert stored(shop) == []
+        db.commit()
+
+    assert (results, stored(shop)) == ([True, False, True], [b"kept", b"\0%s?"])
+
+
+@pytest.mark.parametrize("kind", ["driver", "connection", "session", "scoped"])
+async def test_send_async_commits_and_rolls_back_with_its_connection(shop, kind):
+    async with AsyncExitStack() as stack:
+        db = await async_connection(shop, kind, stack)
+        assert await shop.outbox.send_async(db, "orders", "undone", id=1)
+        await db.rollback()
+        results = [await shop.outbox.send_async(db, "orders", each, id=1) for each in ("kept", "repeat")]
+        results.append(await shop.outbox.send_async(db, "orders", "plain"))
+        with pytest.raises(TypeError, match="send_async"):
+            shop.outbox.send(db, "orders")
+        await db.commit()
+
+    assert (results, stored(shop)) == ([True, False, True], [b"kept", b"plain"])
+
+
+@on_postgres
+async def test_asyncpg_needs_a_connection_in_a_transaction(shop):
+    async with asyncpg.create_pool(shop.url, min_size=1) as pool, pool.acquire() as db:
+        with pytest.raises(TypeError, match="Pool"):
+            await shop.outbox.send_async(pool, "orders")
+        with pytest.raises(ConfigError, match="autocommit"):
+            await shop.outbox.send_async(db, "orders")
+        async with db.transaction():
+            results = [await shop.outbox.send_async(db, "orders", each, id=1) for each in ("kept", "repeat")]
+
+    assert (results, stored(shop)) == ([True, False], [b"kept"])
+
+
+@on_postgres
+def test_psycopg_in_autocommit_mode_sends_only_in_a_transaction_also_in_a_pipeline(shop):
+    with psycopg.connect(shop.url, autocommit=True, row_factory=psycopg.rows.dict_row) as db:
+        with pytest.raises(ConfigError, match="autocommit"):
+            shop.outbox.send(db, "orders")
+        with db.transaction(), db.pipeline():
+            results = [shop.outbox.send(db, "orders", each, id=1) for each in ("kept", "repeat")]
+
+    assert (results, stored(shop)) == ([True, False], [b"kept"])
+
+
+@on_sqlite
+def test_sqlite_in_autocommit_mode_sends_only_after_begin(shop):
+    with closing(sqlite3.connect(shop.url[10:], isolation_level=None)) as db:
+        with pytest.raises(ConfigError, match="autocommit"):
+            shop.outbox.send(db, "orders")
+        db.execute("BEGIN")
+        assert shop.outbox.send(db, "orders")
+
+
+async def test_engine_in_autocommit_mode_is_rejected(shop):
+    async with AsyncExitStack() as stack:
+        with pytest.raises(ConfigError, match="autocommit"):
+            shop.outbox.send(blocking_connection(shop, "session", stack, isolation_level="AUTOCOMMIT"), "orders")
+        db = await async_connection(shop, "session", stack, isolation_level="AUTOCOMMIT")
+        with pytest.raises(ConfigError, match="autocommit"):
+            await shop.outbox.send_async(db, "orders")
+        with pytest.raises(TypeError, match="AsyncEngine"):
+            await shop.outbox.send_async(db.bind, "orders")
+        with pytest.raises(TypeError, match="Engine"):
+            shop.outbox.send(db.bind.sync_engine, "orders")
+        with pytest.raises(ConfigError, match="AsyncEngine"):
+            Outbox(db.bind, name="shop").create_tables()
+
+
+@pytest.mark.slow
+def test_django_migrates_and_sends_inside_atomic(url):
+    done = subprocess.run([sys.executable, "-c", DJANGO_PROGRAM, url], stdout=subprocess.PIPE, text=True, check=True)
+
+    assert (done.stdout.split(), stored(Shop(url))) == (["True", "False", "rejected"], [b"kept"])
+    assert Shop(url).outbox.backlog().rows == 1
+
+
+@on_sqlite
+@pytest.mark.parametrize(
+    ("arguments", "error"),
+    [
+        ({"value": {"cents": 1}}, TypeError),
+        ({"key": 7}, TypeError),
+        ({"headers": {"by": 7}}, TypeError),
+        ({"headers": ["by"]}, TypeError),
+        ({"id": 1.5}, TypeError),
+        ({"id": True}, TypeError),
+        ({"id": ""}, ValueError),
+        ({"topic": "new orders"}, ValueError),
+        ({"topic": ".."}, ValueError),
+        ({"topic": outboxes.MARKS}, ValueError),
+        ({"topic": None}, TypeError),
+        ({"value": b"x" * 101}, ValueError),
+    ],
+)
+def test_invalid_record_fails_in_send_and_claims_no_id(shop, arguments, error, monkeypatch):
+    monkeypatch.setattr("exactlog.eos.outbox.outbox.RECORD_BYTES_MAX", 100)
+    with shop.transaction() as db:
+        with pytest.raises(error):
+            shop.outbox.send(db, **{"topic": "orders", "id": 1} | arguments)
+        assert shop.outbox.send(db, "orders", b"x" * 100, id=1)
+
+
+def test_id_repeats_only_with_its_topic_and_key(shop):
+    sends = [("a", "k", "12"), ("b", "k", "12"), ("a", "k1", "2"), ("a", None, "k12"), ("a", "", "k12")]
+    sends += [("a", "k", UUID(int=1)), ("a", "k", 0)]
+    repeats = [("a", b"k", 12), ("a", "k", str(UUID(int=1))), ("a", "k", b"0")]
+
+    results = [shop.send("", topic=topic, key=key, id=each) for topic, key, each in sends + repeats]
+
+    assert results == [[True]] * len(sends) + [[False]] * len(repeats)
+
+
+def test_expired_id_is_new_again(shop):
+    shop.send("first", id=1)
+    shop.execute("UPDATE exactlog_outbox_ids SET expires_ms = 0")
+
+    assert shop.send("second", "third", id=1) == [True, False]
+
+
+@on_postgres
+@pytest.mark.parametrize(("end", "is_new"), [("commit", False), ("rollback", True)])
+def test_concurrent_repeat_waits_and_wins_only_after_a_rollback(shop, end, is_new):
+    with ThreadPoolExecutor() as threads, closing(shop.connect()) as first:
+        shop.outbox.send(first, "orders", "first", key="k", id=1)
+        second = threads.submit(shop.send, "second", id=1)
+        wait_until(lambda: shop.execute("SELECT 1 FROM pg_locks WHERE NOT granted"))
+        getattr(first, end)()
+
+    assert (second.result(), stored(shop)) == ([is_new], [b"second" if is_new else b"first"])
+
+
+@on_postgres
+def test_rows_are_numbered_in_the_order_of_their_commits(shop):
+    with shop.transaction() as slow:
+        for each in ("second", "third"):
+            shop.outbox.send(slow, "orders", each, key="k")
+        shop.send("first")
+
+    assert stored(shop) == [b"first", b"second", b"third"]
+
+
+def test_alembic_creates_the_tables_and_then_leaves_them_alone(url):
+    outbox = Outbox(url, name="shop")
+    with ExitStack() as stack:
+        db = blocking_connection(Shop(url), "connection", stack)
+        context = MigrationContext.configure(db)
+        for statement in [*outbox.schema_sql(), "CREATE TABLE stale (id integer)"]:
+            Operations(context).execute(statement)
+        db.commit()
+
+        assert [(step, table.name) for step, table in compare_metadata(context, MetaData())] == [
+            ("remove_table", "stale")
+        ]
+    outbox.create_tables()
+    assert outbox.backlog().rows == 0
