@@ -39,7 +39,7 @@ _IDLE_MS: Final = 60_000
 _OPTION: Final = "wait_for_transactions (--wait-for-transactions)"
 
 COUNTED_OFFSETS_MAX: Final = 100_000
-"""How many offsets of a partition are fetched only to count their records."""
+"""The limit on the offsets of a partition that are fetched only to count their records."""
 
 Extents = Mapping[TopicPartition, Extent]
 

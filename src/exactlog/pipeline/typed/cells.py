@@ -118,11 +118,10 @@ class CellRules:
         A day means its first instant, even in a zone whose clocks change at midnight.
         """
         if found.tzinfo is None:
-            local = found.replace(tzinfo=self._zone)
-            is_skipped_or_repeated = local.utcoffset() != local.replace(fold=1).utcoffset()
+            is_skipped_or_repeated = self._zone.utcoffset(found) != self._zone.utcoffset(found.replace(fold=1))
             if is_skipped_or_repeated and not is_day(found, text):
                 raise ValueError(text)
-            found = local
+            found = datetime.combine(found, found.time(), self._zone)  # This is faster than `replace`.
         return found.astimezone(UTC)
 
     def _of_type(self, data_type: pa.DataType, name: str) -> Converter:
