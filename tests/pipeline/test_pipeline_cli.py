@@ -102,7 +102,8 @@ def test_table_output_shows_metrics_above_partitions(run, broker, writer, tmp_pa
 
     assert code == 0
     assert "TOPIC   PARTITION  FROM OFFSET  TO OFFSET  VERSION  ROWS  OFFSET LAG" in out
-    assert out.startswith("rows            1\n")
+    assert out.startswith("rows             1\n")
+    assert "\nunread           0\n" in out
 
 
 @pytest.mark.parametrize(

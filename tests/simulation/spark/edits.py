@@ -4,7 +4,7 @@ Spark knows a source by its place in the query, so each topic belongs to the pla
 
 - An edit that keeps every topic in its place must be exact. It adds, drops or replaces a topic, or returns one.
 - An edit that reorders the sources must be rejected, and the error's hint must continue exactly.
-- An edit that moves a topic to another source repeats that topic, and must warn.
+- So must an edit that moves a topic to another source, unless no record of that topic has been read.
 """
 
 import random
@@ -19,6 +19,7 @@ from tests.support.waiting import wait_until
 _EDITS = 2
 _WARNING_WAIT_S = 60
 _OF_OTHER_TOPICS = "Spark knows a query's sources by their order"
+_OF_MOVE = "another would read its records again"
 _OF_SKIPPED_RANGE = "no longer selects, so they are skipped"
 
 
@@ -85,7 +86,7 @@ class EditScenario(Scenario):
             self._is_unfinished = True
 
     def _try_edit(self, kind, query):
-        """Run the edited query. Return False if a warning has announced that the target is no longer exact."""
+        """Run the edited query. Return False if records were skipped with a warning, or a topic has another place."""
         self._outcomes.add(f"{kind} after a crash" if self._is_unfinished else kind)
         self._note("edit", kind, str([sorted(topics) for topics in query]))
         earlier, self._job.query = self._job.query, query
@@ -93,10 +94,14 @@ class EditScenario(Scenario):
         error = self._start().result(HANG_S)
         if error is not None:
             assert error.code == "sources-changed", f"the edit does not explain the error {error.code}: {error}"
-            assert kind == "reorder" or (self._is_unfinished and kind != "add"), f"a correct edit failed: {error}"
-            self._outcomes.add("rejected")
+            is_wrong = kind == "reorder" or (kind == "move" and _OF_MOVE in str(error))
+            assert is_wrong or (self._is_unfinished and kind != "add"), f"a correct edit failed: {error}"
+            self._outcomes.add("rejected a move" if is_wrong and kind == "move" else "rejected")
+            if self._has_warned(_OF_SKIPPED_RANGE, first_line):  # The replay has accepted a loss before the rejection.
+                self._check_no_surplus()
+                return False
             self._follow_hint(error.hint, earlier)
-            return kind == "reorder" or self._try_edit(kind, query)
+            return is_wrong or self._try_edit(kind, query)
         assert kind != "reorder", "the reordered sources were not rejected"
         self._is_unfinished = False
         if any(name not in query[place] for name, place in self._places.items() if self._has_read(name)):
@@ -105,9 +110,9 @@ class EditScenario(Scenario):
             assert not self._has_warned(_OF_OTHER_TOPICS, first_line), "a query that reads all its topics has warned"
         moved = {name for place, topics in enumerate(query) for name in topics if self._places[name] != place}
         skipped = {name for name in self._places if self._has_warned(f"topic {name},.*{_OF_SKIPPED_RANGE}", first_line)}
-        self._check_delivered(ignored=moved | skipped)
+        self._check_delivered(ignored=skipped)
         if moved or skipped:
-            self._outcomes.add("warned of a moved topic" if moved else "warned of skipped records")
+            self._outcomes.add("moved an unread topic" if moved else "warned of skipped records")
         return not moved and not skipped
 
     def _follow_hint(self, hint, earlier):
