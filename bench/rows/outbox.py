@@ -122,6 +122,7 @@ def _connection(session: Session, driver: str, url: str, runner: asyncio.Runner)
             login = {"USER": parts.username, "PASSWORD": parts.password, "HOST": parts.hostname, "PORT": parts.port}
             database = {"ENGINE": "django.db.backends.postgresql", "NAME": parts.path[1:], "AUTOCOMMIT": False}
             import_module("django.conf").settings.configure(DATABASES={"default": database | login})
+            import_module("django").setup()
             return import_module("django.db").connection
         case "asyncpg":
             db = runner.run(import_module("asyncpg").connect(url))

@@ -11,7 +11,9 @@ from sqlalchemy import create_engine
 
 from exactlog.eos import ConfigError, FatalError, Outbox, RecordFailedError, RetriableError, StoreAccessError
 from exactlog.eos.outbox import rejections, run, tables
+from exactlog.eos.outbox.lease import Lease
 from exactlog.eos.outbox.marked_log import MarkedLog
+from exactlog.eos.processing.interruptions import RestartNeededError
 from exactlog.testing import Cluster
 from tests.cluster.support import FAST, values_of
 from tests.conformance.eos import outboxes
@@ -127,6 +129,49 @@ def test_frozen_relay_is_replaced_and_then_stands_by(shop, broker, start, monkey
     wait_until(lambda: shop.outbox.backlog().rows == 0)
     assert values(broker) == ["1", "2", "3", "4"]
     assert first.status().is_healthy
+
+
+@on_postgres
+def test_relay_that_is_frozen_with_locked_rows_is_replaced(shop, broker, start, monkeypatch):
+    def delete_and_freeze(self, numbers):
+        delete(self, numbers)
+        if numbers and not frozen.is_set():
+            frozen.set()
+            thawed.wait(60)
+
+    delete, frozen, thawed = tables.OutboxTables.delete, threading.Event(), threading.Event()
+    monkeypatch.setattr(tables.OutboxTables, "delete", delete_and_freeze)
+    shop.send("1")
+    start(shop.relay(broker, takeover_s=0.5))
+    assert frozen.wait(60)
+    shop.send("2")
+
+    shop.drain(broker)
+
+    thawed.set()
+    assert values(broker) == ["1", "2"]
+
+
+@on_postgres
+def test_relay_commits_synchronously_although_the_server_does_not(shop):
+    own = tables.OutboxTables(f"{shop.url}?options=-csynchronous_commit%3Doff")
+    with own.opened(), Lease(own, name="shop", takeover_s=60).transaction():
+        assert own.query("SHOW synchronous_commit") == [("on",)]
+
+
+def test_former_holder_of_the_lease_cannot_change_the_tables(shop):
+    shop.send("1")
+    own = tables.OutboxTables(shop.url)
+    former, successor = (Lease(own, name="shop", takeover_s=60) for _ in range(2))
+    with own.opened():
+        assert [each.try_to_take(may_rename=False) for each in (former, successor)] == [True, False]
+        former.release()
+        assert successor.try_to_take(may_rename=False)
+
+    with pytest.raises(RestartNeededError), own.opened(), former.transaction():
+        own.delete([own.last_number()])
+
+    assert shop.outbox.backlog().rows == 1
 
 
 @on_sqlite

@@ -116,6 +116,21 @@ def test_log_that_is_restored_under_a_relay_stops_it_although_it_began_with_acce
 
 
 @on_sqlite
+def test_mark_topic_that_is_recreated_under_a_relay_stops_it_before_it_publishes(shop, broker, start):
+    running = start(shop.relay(broker, takeover_s=3_600))
+    shop.send("1")
+    wait_until(lambda: shop.outbox.backlog().rows == 0)
+    with_client(broker.bootstrap_servers, lambda client: client.delete_topic(MARKS))
+    broker.create_topic(MARKS)
+    shop.send("2")
+
+    with pytest.raises(LogChangedError):
+        running.result(60)
+
+    assert values(broker) == ["1"]
+
+
+@on_sqlite
 def test_move_to_another_broker_needs_accept_loss_once(shop, broker):
     shop.send("1")
     shop.drain(broker)

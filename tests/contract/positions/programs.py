@@ -19,7 +19,7 @@ from deltalake import DeltaTable
 
 from exactlog.cli.main import main
 from exactlog.client import NewRecord
-from exactlog.eos import FatalError, Processor, TransactionError, transaction, transaction_sync
+from exactlog.eos import FatalError, Outbox, Processor, TransactionError, transaction, transaction_sync
 from exactlog.errors import DataLossError
 from exactlog.journal import Journals
 from exactlog.pipeline import export_delta, export_iceberg, export_parquet
@@ -161,6 +161,29 @@ class SqlProcessorService(ProcessorService):
 
     def results(self):
         return self.query("SELECT value FROM seen")
+
+
+class OutboxRelay(Service):
+    keeps_input_because = "its input is in the database"
+
+    def set_up(self):
+        self.broker.create_topic(self.output, len(PARTITIONS))
+        self.outbox = Outbox(f"sqlite:///{self.folder}/shop.db", name=self.name)
+        self.outbox.create_tables()
+
+    def feed(self, values):
+        with closing(sqlite3.connect(self.folder / "shop.db", timeout=TIMEOUT_S)) as db, db:
+            for value in values.values():
+                self.outbox.send(db, self.output, value, key=value)
+
+    def prepare(self):
+        self.relay = self.outbox.relay(self.broker.client_config())
+
+    def serve(self):
+        self.relay.run()
+
+    def interrupt(self):
+        self.relay.stop()
 
 
 class SyncBlocks(Service):
@@ -380,6 +403,7 @@ PROGRAMS = {
     # The services come last, because they work in the background while the jobs above run.
     "processor": ProcessorService,
     "sql-processor": SqlProcessorService,
+    "outbox": OutboxRelay,
     "sync-blocks": SyncBlocks,
     "async-blocks": AsyncBlocks,
     "sql-projection": SqlProjection,

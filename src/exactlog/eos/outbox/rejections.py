@@ -31,7 +31,7 @@ def outputs_of(rows: Sequence[Row]) -> list[Output]:
 
 
 class Rejections:
-    """What one run knows of rejected rows. A row's `problem` is cleared before it is sent, which bars a discard."""
+    """A run's search for rejected rows. A row's `problem` is cleared before it is sent, which bars a discard."""
 
     def __init__(self, job: RelayJob, tables: OutboxTables, lease: Lease, admin: TopicAdmin) -> None:
         self._tables = tables

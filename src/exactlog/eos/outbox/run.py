@@ -32,6 +32,8 @@ _logger = logging.getLogger("exactlog.eos")
 OUTAGE_S_MAX: Final = 30.0
 """A run with `follow=False` fails after an outage of this length."""
 _FIRST_POLL_S: Final = 0.002
+_BACKLOG_ROWS: Final = 1_000
+"""No poll follows a batch of this size. A poll runs outside a transaction, so it may scan the whole backlog."""
 _REPORT_S: Final = 1.0
 _PURGE_S: Final = 60.0
 
@@ -139,7 +141,7 @@ class RelayRun:
             if self._lease.state.token != first_token:  # the other relay is alive, and has found both sides to match
                 self._accepts_loss = False
                 self._note_progress()
-                if self._is_drained():
+                if not self._follows and self._is_drained(self._tables.first_sendable()):
                     break
             sleep(self._pause_s)
         return False
@@ -164,12 +166,12 @@ class RelayRun:
         while not self._job.is_stopping:
             self._report()
             rejections.retry_some()
-            if not rejections.is_retry_due and self._is_drained():
-                return
             with self._lease.transaction():
                 if monotonic() >= self._purge_at and self._tables.purge_ids():
                     self._purge_at = monotonic() + _PURGE_S
                 rows = self._tables.next_batch(rejections.batch_rows)
+            if not rejections.is_retry_due and self._is_drained(rows[0][0] if rows else None):
+                return
             rows = rejections.valid_rows(rows)
             # An idle relay commits empty marks, by which a copy of the database falls behind.
             if rows or monotonic() - marked_at >= self._job.takeover_s / 3:
@@ -177,7 +179,7 @@ class RelayRun:
                 self._publish(log, rows)
             rejections.note_sent(len(rows))
             self._note_progress()
-            if self._follows and not rejections.is_retry_due:
+            if self._follows and not rejections.is_retry_due and len(rows) < _BACKLOG_ROWS:
                 self._wait_for_rows(log, deadline=marked_at + self._job.takeover_s / 3)
 
     def _publish(self, log: MarkedLog, rows: list[Row]) -> None:
@@ -212,8 +214,8 @@ class RelayRun:
             self._lease.renew()
         self._report()
 
-    def _is_drained(self) -> bool:
-        return not self._follows and (self._tables.first_sendable() or inf) > (self._last_number or 0)
+    def _is_drained(self, first_sendable: int | None) -> bool:
+        return not self._follows and (first_sendable or inf) > (self._last_number or 0)
 
     def _note_progress(self) -> None:
         self._failing_since = inf
