@@ -398,3 +398,9 @@ def test_apache_kafka_gets_each_row_once_and_holds_back_a_rejected_one(shop, apa
         shop.outbox.relay(address).run(follow=False)
 
     assert (values_of(address, topic), shop.outbox.backlog().rows) == ([each.encode() for each in NUMBERS], 2)
+
+
+@on_sqlite
+def test_wrong_password_stops_the_relay(shop):
+    with broker_with(Rights()) as broker, pytest.raises(FatalError, match=r"(?i)authentication"):
+        shop.relay(broker, {"sasl.password": "wrong"}).run()

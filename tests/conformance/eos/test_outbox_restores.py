@@ -131,6 +131,19 @@ def test_mark_topic_that_is_recreated_under_a_relay_stops_it_before_it_publishes
 
 
 @on_sqlite
+def test_running_relay_compares_again_if_its_mark_gets_an_unexpected_offset(shop, broker, start):
+    running = start(shop.relay(broker, takeover_s=3_600))
+    shop.send("1")
+    wait_until(lambda: shop.outbox.backlog().rows == 0)
+    values(broker, MARKS, 2)
+    broker.produce(MARKS, {"format": 1, "token": "b", "previous": "a", "numbers": [9], "created_ms": [0]}, key="mark")
+    shop.send("2")
+
+    assert isinstance(running.exception(60), LogChangedError)
+    assert values(broker) == ["1"]
+
+
+@on_sqlite
 def test_move_to_another_broker_needs_accept_loss_once(shop, broker):
     shop.send("1")
     shop.drain(broker)

@@ -1,10 +1,16 @@
 """`exactlog outbox`."""
 
 import sqlite3
+import subprocess
+import sys
 from contextlib import closing
 from uuid import uuid4
 
+import pytest
+
+from demo.ports import reserve_ports
 from tests.conformance.eos.outboxes import Shop, values
+from tests.http.support import Http
 
 
 def test_commands_create_publish_report_and_discard(run, exactlog_broker, tmp_path, monkeypatch):
@@ -35,3 +41,22 @@ def test_relay_of_another_database_fails_until_the_loss_is_accepted(run, tmp_pat
     name = uuid4().hex
 
     assert [relay("a.db").code, relay("b.db").code, relay("b.db", "--accept-loss").code] == [0, 1, 0]
+
+
+@pytest.mark.slow
+def test_relay_serves_its_probe_and_exits_on_sigterm(exactlog_broker, tmp_path):
+    shop, name, (port,) = Shop(f"sqlite:///{tmp_path}/shop.db"), uuid4().hex, reserve_ports(1)
+    shop.outbox.create_tables()
+    shop.send("1", topic=name)
+    options = ["--database", shop.url, "--name", name, "--metrics-address", str(port)]
+    command = [sys.executable, "-m", "exactlog", "outbox", "relay", "-b", exactlog_broker.bootstrap_servers, *options]
+    with subprocess.Popen(command) as relay:
+        try:
+            values(exactlog_broker, name, 1)
+            web = Http(f"http://127.0.0.1:{port}")
+            assert web.get("/livez").status == 200
+            assert b"exactlog_outbox_oldest_seconds" in web.get("/metrics").body
+        finally:
+            relay.terminate()
+
+    assert (relay.returncode, shop.outbox.backlog().rows) == (0, 0)
