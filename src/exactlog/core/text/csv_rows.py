@@ -131,7 +131,7 @@ class CsvReader:
         reader = cell_reader(lines, layout.separator, options.quoting, has_spaces=layout.has_spaces, is_strict=True)
         # A file of free text without quoting cannot be separated by commas, so stray quotes join no such rows.
         quotes = None if layout.separator == "," else self._quotes
-        figures = self.figures
+        figures, watched = self.figures, self.figures.watched
         try:
             for cells in reader:
                 line, self._line = self._line, first + reader.line_num
@@ -145,8 +145,8 @@ class CsvReader:
                     cells.extend([""] * (width - len(cells)))
                 elif len(cells) < width or not is_blank(cells[width:]):
                     raise _other_width(line, lines[line - first], len(cells), layout)
-                is_suspect = was_set_apart or self._closing or line in layout.units or KEYWORD.match(cells[0])
-                if is_suspect or (figures.watched and not figures.repeats(cells)):
+                is_odd = (watched and not figures.repeats(cells)) or (0 not in watched and KEYWORD.match(cells[0]))
+                if is_odd or was_set_apart or self._closing or line in layout.units:
                     yield from self._take_odd(line, cells, layout, is_set_apart=was_set_apart)
                 else:
                     yield line, dict(zip(layout.columns, cells, strict=False))

@@ -11,7 +11,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from pyarrow import csv
 
-from exactlog.core.text.csv_doubts import FIGURE, MISSING, FigureColumns, is_blank
+from exactlog.core.text.csv_doubts import FIGURE, MISSING, is_blank
 from exactlog.core.text.csv_layout import CsvLayout
 from exactlog.core.text.csv_rows import CsvReader, is_ordinary
 from exactlog.core.text.decoding import TextDecoder
@@ -60,9 +60,15 @@ class CsvColumns:
             table = table.slice(1)
             lines = lines[1:]
         figures = self.reader.figures
-        if not lines or _has_odd_row(table, layout) or (0 in figures.watched and _ends_with_lone_cell(table)):
+        others = {index: _without_figures(table.column(index).combine_chunks()) for index in figures.watched}
+        if not lines or (0 in others and _ends_with_lone_cell(table)):
             return False
-        _record_figures(table, figures)
+        # A figure starts no blank row, total or note. It can start a repeat of the header only if that has one.
+        if (0 not in others or len(others[0]) or FIGURE.fullmatch(layout.header[0])) and _has_odd_row(table, layout):
+            return False
+        for index, cells in others.items():
+            has_text = not all(MISSING.fullmatch(each.as_py()) for each in pc.unique(cells))
+            figures.record(index, has_figure=len(cells) < len(table), has_gap=len(cells) > 0, has_text=has_text)
         columns = (column.combine_chunks() for column in table.columns)
         self._taken.append(CsvChunk(lines, dict(zip(layout.columns, columns, strict=True))))
         return True
@@ -98,13 +104,10 @@ def _ends_with_lone_cell(table: pa.Table) -> bool:
     return is_blank(others) and not FIGURE.fullmatch(first)
 
 
-def _record_figures(table: pa.Table, figures: FigureColumns) -> None:
-    for index in tuple(figures.watched):
-        cells = table.column(index).combine_chunks()
-        others = cells.filter(pc.invert(pc.ascii_is_decimal(cells)))  # which is much faster than a pattern
-        others = others.filter(pc.invert(pc.match_substring_regex(others, f"^(?:{FIGURE.pattern})$")))
-        has_text = not all(MISSING.fullmatch(each.as_py()) for each in pc.unique(others))
-        figures.record(index, has_figure=len(others) < len(cells), has_gap=len(others) > 0, has_text=has_text)
+def _without_figures(cells: pa.StringArray) -> pa.StringArray:
+    if pc.ascii_is_decimal(cells).false_count == 0:  # which is much faster than a pattern
+        return cells[:0]
+    return cells.filter(pc.invert(pc.match_substring_regex(cells, f"^(?:{FIGURE.pattern})$")))
 
 
 def _has_odd_row(table: pa.Table, layout: CsvLayout) -> bool:
