@@ -17,6 +17,7 @@ from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewPartitions, NewTopic
 
 from demo.served_broker import EXACTLOG, ServedBroker
+from exactlog.backup import verify_backup
 from exactlog.cli.main import main
 from exactlog.core.deltalog.commit_journal_format import HEADER_BYTES
 from exactlog.core.protocol.messages.offset_commit import (
@@ -24,6 +25,7 @@ from exactlog.core.protocol.messages.offset_commit import (
     OffsetCommitRequestPartition,
     OffsetCommitRequestTopic,
 )
+from exactlog.pipeline import read_arrow
 from exactlog.storage.fs.disk_reserve import scaled_reserve
 from exactlog.testing import Broker
 from tests.architecture.snippets import blocks
@@ -122,8 +124,9 @@ def test_failed_write_of_a_version_is_counted_although_its_records_are_committed
 
 
 @pytest.mark.slow
-def test_procedure_of_the_guide_frees_a_disk_that_producers_have_filled(tmp_path):
-    run_on_small_disk(tmp_path, "producers")
+@pytest.mark.parametrize("procedure", ["deletion", "archive"])
+def test_procedure_of_the_guide_frees_a_disk_that_producers_have_filled(tmp_path, procedure):
+    run_on_small_disk(tmp_path, procedure)
 
 
 @pytest.mark.slow
@@ -190,7 +193,7 @@ def run_on_small_disk(tmp_path, case):
     )
 
 
-def fill_and_free(disk):
+def fill_and_free(disk, *, keeps_history):
     """Run in the mount namespace that has the small disk."""
     log = disk.parent / "broker.log"
     broker = ServedBroker(disk / "data", log=log, options=["--set=file.delete.delay.ms=0"])
@@ -211,11 +214,17 @@ def fill_and_free(disk):
         consumer.close()
         assert (committed.offset, committed.error) == (1, None)
 
-        procedure = next(blocks(GUIDE.partition("## Full disk")[2])).text
+        archiving, deleting = itertools.islice(blocks(GUIDE.partition("## Full disk")[2]), 2)
+        stored = read_arrow(bootstrap=address, topics=["clicks"]).read_all().num_rows
+        procedure = deleting.text
+        if keeps_history:  # These records are not old enough, and the guide's other disk does not exist.
+            procedure = archiving.text.replace("@-90d", "end").replace("/mnt", str(disk.parent))
         variables = {"PATH": f"{EXACTLOG.parent}:{os.environ['PATH']}", "EXACTLOG_BOOTSTRAP": address}
         subprocess.run(["sh", "-ec", procedure], cwd=disk, env=os.environ | variables, check=True)
         wait_until(lambda: shutil.disk_usage(disk).free > 60 * MIB)
         wait_until(lambda: write(address, ["clicks"]) == {"OK"})
+        if keeps_history:
+            assert verify_backup(disk.parent / "history" / "clicks" / "2026-10").records == stored > 0
         assert "has room again" in log.read_text().rpartition("Ctrl-C")[2]
         assert "No space left" not in log.read_text()
     finally:
@@ -283,8 +292,8 @@ def exhaust_and_free(disk, resource):
 
 
 if __name__ == "__main__":
-    if sys.argv[2] == "producers":
-        fill_and_free(Path(sys.argv[1]))
+    if sys.argv[2] in {"deletion", "archive"}:
+        fill_and_free(Path(sys.argv[1]), keeps_history=sys.argv[2] == "archive")
     elif sys.argv[2] in {"commit", "none"}:
         commit_and_free(Path(sys.argv[1]), sys.argv[2])
     else:
