@@ -10,6 +10,7 @@ from exactlog.cli.main import main
 from exactlog.errors import DataLossError
 from exactlog.pipeline import read_arrow
 from exactlog.pipeline.read.batch_reader import BatchReader
+from exactlog.storage.deltalog.table_reader import open_table
 from exactlog.testing import Broker
 from tests.http.support import Http
 from tests.support.transactions import BrokerWriter
@@ -38,7 +39,8 @@ def broker():
                 writer.plain(b"usage", timestamp_ms=day(number))
         assert command(running, "topic", "trim", "trimmed", "--to", f"@{day(20)}", "--yes") == 0
         assert command(running, "topic", "alter", "expired", "-c", f"retention.ms={10 * DAY_MS}") == 0
-        wait_until(lambda: len(offsets({"path": str(running.data_dir)}, "expired")) == 10)
+        # A read of the records would fail if retention deleted them meanwhile.
+        wait_until(lambda: open_table(running.data_dir / "topic=expired-part=0").snapshot().log_start_offset == 20)
         yield running
 
 
