@@ -146,7 +146,7 @@ def test_check_for_a_restore_warns_of_a_rejected_login_and_repeats_one_that_has_
     broker.produce("orders", "lamp")
     login = properties(broker, "admin")
     carol = login | {"sasl.username": "carol", "sasl.password": PASSWORD}
-    job = SimpleNamespace(is_stopping=False, settings=SimpleNamespace(admin=carol))
+    job = SimpleNamespace(is_stopping=False, options=SimpleNamespace(settings=SimpleNamespace(admin=carol)))
     with (
         connected(broker) as users,
         closing(TopicAdmin(login)) as admin,
