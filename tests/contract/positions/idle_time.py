@@ -14,6 +14,9 @@ from tests.contract.positions.programs import PARTITIONS
 from tests.http.support import with_client
 from tests.support.broker_fixtures import KAFKA_EXPIRY
 
+EXPIRY = KAFKA_EXPIRY | {"log.roll.ms": 7 * 86_400_000 - 1}
+"""A segment stays open for a week, as on Apache Kafka. It then outlives the offsets, so a lost position repeats it."""
+
 DAY_MS = 86_400_000
 
 
@@ -59,7 +62,7 @@ class Scene:
 
 
 @contextmanager
-def running_scene(programs, folder, config=KAFKA_EXPIRY):
+def running_scene(programs, folder, config=EXPIRY):
     """Yield a scene in which every program has processed its first input."""
     with Broker(http=True, config=config) as broker, ExitStack() as stack:
         scene = Scene(broker, [create(broker, folder / name) for name, create in programs.items()])

@@ -7,13 +7,13 @@ import pytest
 
 from tests.contract.positions.idle_time import (
     COLUMNS,
+    EXPIRY,
     program_pauses,
     program_pauses_while_all_is_kept,
     program_pauses_with_unread_input,
     running_scene,
 )
 from tests.contract.positions.programs import PROGRAMS
-from tests.support.broker_fixtures import KAFKA_EXPIRY
 
 pytestmark = [pytest.mark.slow, pytest.mark.quick]
 
@@ -32,7 +32,7 @@ def test_program_loses_no_unread_input_under_the_default_settings(tmp_path):
 def test_contract_fails_if_transactional_offsets_expire(tmp_path):
     programs = {"http-worker": PROGRAMS["http-worker"]}
     with (
-        running_scene(programs, tmp_path, KAFKA_EXPIRY | {"offsets.retention.keep.transactional": False}) as scene,
+        running_scene(programs, tmp_path, EXPIRY | {"offsets.retention.keep.transactional": False}) as scene,
         pytest.raises(AssertionError, match="'first-0', 'first-0'"),
     ):
         program_pauses(scene, 8)
