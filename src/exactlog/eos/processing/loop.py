@@ -44,6 +44,7 @@ from exactlog.eos.processing.positions import StartPoint
 from exactlog.eos.processing.records import partition_of
 from exactlog.eos.processing.run_state import RunState
 from exactlog.eos.processing.serial_dispatch import SerialDispatcher
+from exactlog.eos.processing.settings import needs_full_name
 
 # ruff: noqa: ANN401  a Message's accessors are typed as optional
 
@@ -203,13 +204,18 @@ class ProcessingLoop:
         self._clients.membership.note_assignment()
         if self._clients.is_eager:
             self._end(list(self._assignment))
-        keys = [(each.topic, each.partition) for each in assigned]
+        # A regular expression cannot exclude topics under every protocol, so their partitions stay paused instead.
+        ignored = [each for each in assigned if needs_full_name(each.topic) and each.topic not in self._job.topics]
+        keys = [(each.topic, each.partition) for each in assigned if each not in ignored]
         self._reporter.note_assigned(topic for topic, _ in keys)
         self._gate.check_retention([topic for topic, _ in keys])
         starts = self._find_starts(keys)
+        everything = ((each.topic, each.partition) for each in assigned)
         self._clients.assign(
-            [TopicPartition(*key, starts[key].offset if key in starts else OFFSET_END) for key in keys]
+            [TopicPartition(*key, starts[key].offset if key in starts else OFFSET_END) for key in everything]
         )
+        if ignored:
+            self._clients.consumer.pause(ignored)
         for key in keys:
             delay_ms = self._job.options.delays.delay_ms(key[0])
             if (start := starts.get(key)) is None:

@@ -7,6 +7,7 @@ from uuid import uuid4
 
 from exactlog.client.adapters import ClientUrlError, broker_addresses
 from exactlog.core.model.errors import ConfigError
+from exactlog.core.model.topic_name import is_internal
 from exactlog.eos.processing.token_file import with_token_file
 from exactlog.keepalive import silence_s_max
 
@@ -68,9 +69,19 @@ class ClientSettings(NamedTuple):
     admin: dict[str, Any]
 
 
-def selects(subscription: str, topic: str) -> bool:
-    """Return whether an entry of `topics` selects a topic. As in librdkafka, `^` begins a regular expression."""
+def matches(subscription: str, topic: str) -> bool:
+    """Return whether librdkafka subscribes to a topic for an entry of `topics`. `^` begins a regular expression."""
     return bool(re.match(subscription, topic)) if subscription.startswith("^") else subscription == topic
+
+
+def needs_full_name(topic: str) -> bool:
+    """Return whether a pattern leaves a topic out. Commits write to these topics, so their reader would never rest."""
+    return is_internal(topic) or topic.startswith(MARK_TOPIC_PREFIX)
+
+
+def selects(subscription: str, topic: str) -> bool:
+    """Return whether a processor reads a topic for an entry of `topics`."""
+    return subscription == topic or (matches(subscription, topic) and not needs_full_name(topic))
 
 
 def transactional_id(group: str, name: str | None) -> str:
