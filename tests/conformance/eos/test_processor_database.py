@@ -10,6 +10,7 @@ from contextlib import closing, suppress
 
 import pytest
 import sqlalchemy as sql
+from confluent_kafka import Producer
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
@@ -298,6 +299,34 @@ def test_output_is_rejected_before_its_rows_commit_only_if_it_is_too_large_when_
 
     assert_only_order_two_failed(broker, books)
     assert [each.value for each in broker.records("reports")] == [each for each in reports if each != noise]
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize(("codec", "level"), [("gzip", 1), ("gzip", 9), ("snappy", -1), ("lz4", 9), ("zstd", -1)])
+@pytest.mark.parametrize("spare_bytes", [0, -1])
+def test_broker_decides_on_compressed_output_at_its_limit(broker, books, *, codec, level, spare_bytes):
+    choose = random.Random(1)
+    report = str([choose.randrange(10) for _ in range(30_000)]).encode()
+    config = {"compression.type": codec, "compression.level": level}
+    broker.create_topic("control")
+    control = Producer(broker.client_config() | config)
+    control.produce("control", report)
+    assert control.flush(60) == 0
+    size = sum(file.stat().st_size for file in broker.data_dir.glob("topic=control-*/*.log"))
+    broker.create_topic("reports", config={"max.message.bytes": size + spare_bytes})
+
+    def handle(order, transaction):
+        books.bill(order, transaction)
+        if order.offset() == 2:
+            transaction.send("reports", report)
+
+    books.run(broker, handle, config=config, dead_letter_topic="failed")
+
+    assert [each.value for each in broker.records("reports")] == [report] * (spare_bytes == 0)
+    if spare_bytes:
+        assert_only_order_two_failed(broker, books)
+    else:
+        assert (books.rows(), invoices(broker), broker.records("failed")) == (ALL, ORDERS, [])
 
 
 def test_output_to_a_topic_that_the_broker_creates_is_checked_before_its_rows_commit(books):

@@ -6,9 +6,11 @@ from exactlog.client.transactions import OutcomeUnknownError
 from exactlog.eos.processing import assignment
 from exactlog.errors import Retriable, UnavailableError
 from tests.conformance.eos import processors
-from tests.conformance.eos.processors import ORDERS, copy, invoices, of_kind, processor
+from tests.conformance.eos.processors import ORDERS, copy, final_invoices, invoices, of_kind, processor
+from tests.support.waiting import wait_until
 
 broker = processors.broker
+start = processors.start
 
 LETTERS = {"dead_letter_topic": "failed", "retries": 0}
 
@@ -55,3 +57,19 @@ def test_list_that_always_times_out_is_shortened_and_blames_no_record(broker, tm
     options = of_kind(kind, None, tmp_path)
     processor(broker, handle_batch=handle, wait_on=TimeoutError, **LETTERS, **options).run(follow=False)
     assert (invoices(broker), broker.records("failed")) == (ORDERS, [])
+
+
+@pytest.mark.slow
+@pytest.mark.quick
+def test_full_disk_makes_a_worker_keep_its_output_and_name_the_disk(broker, start, caplog):
+    def handle(order, transaction):
+        calls.append(order.value())
+        copy(order, transaction)
+
+    calls = []
+    with broker.faults.fail("Produce", "KAFKA_STORAGE_ERROR", topic="invoices"):
+        worker = start(handle, {"transaction.timeout.ms": 1_000})
+        wait_until(lambda: caplog.text.count("its disk may be full") >= 2)
+        assert "disk" in worker.status().waiting_for
+
+    assert (final_invoices(broker), calls) == (ORDERS, ORDERS)

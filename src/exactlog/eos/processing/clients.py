@@ -40,7 +40,7 @@ from exactlog.eos.processing.producer import (
     raise_if_permanent,
     raise_if_unwritable,
 )
-from exactlog.eos.processing.settings import selects, uses_classic_protocol
+from exactlog.eos.processing.settings import matches, uses_classic_protocol
 from exactlog.eos.processing.status import LOG_INTERVAL_S
 from exactlog.eos.processing.unassigned import UnassignedTopics
 
@@ -49,6 +49,9 @@ _logger = logging.getLogger("exactlog.eos")
 POLL_S: Final = 0.1
 _CONNECT_STEP_S: Final = 1.0
 _LEAVE_TIMEOUT_S: Final = 1.0
+_TIMEOUT_REPORT_S: Final = 2.0
+"""librdkafka reports a record's timeout up to a second late. With that report, the transaction is certainly aborted,
+and its output is kept. Without it, the outcome would be unknown, and the handler would be called again."""
 
 _FENCED: Final = frozenset({"_FENCED", "PRODUCER_FENCED", "INVALID_PRODUCER_EPOCH", "FENCED_INSTANCE_ID"})
 _NOT_A_MEMBER: Final = frozenset({"UNKNOWN_MEMBER_ID", "ILLEGAL_GENERATION", "FENCED_INSTANCE_ID"})
@@ -111,7 +114,7 @@ class ClientPair:
         """List the subscribed topics. The consumer must not do that, because a change would make it join."""
         listed = self.producer.client.list_topics(timeout=self._timeout_s).topics
         wanted = self._job.topics
-        return {name: len(listed[name].partitions) for name in listed if any(selects(each, name) for each in wanted)}
+        return {name: len(listed[name].partitions) for name in listed if any(matches(each, name) for each in wanted)}
 
     def initialize(self, *, is_first: bool) -> bool:
         """Fence the previous producer and end its transaction. Return False if the processor was stopped first.
@@ -190,7 +193,8 @@ class ClientPair:
         try:
             self.producer.produce(outputs)
             deadline = monotonic() + self._timeout_s
-            self.producer.flush(deadline)  # first, because rejected offsets would discard the queue, and cost a client
+            # The flush comes first, because rejected offsets would discard the queue, and cost a client.
+            is_flushed = self.producer.flush(deadline + (0 if self._job.is_stopping else _TIMEOUT_REPORT_S))
             self.producer.client.send_offsets_to_transaction(offsets, membership, self._step_timeout_s(deadline))
             if self._reports.undelivered is not None:  # only now, because the call above names the cause of a purge
                 raise KafkaException(self._reports.undelivered[1])
@@ -206,6 +210,8 @@ class ClientPair:
             raise self._reason_for_abort(reason, outputs) from error
         if is_trial:
             self._abort(self._timeout_s)
+            if not is_flushed:
+                raise AbortedError("the broker has not responded to the output")
             return
         if not self.membership.has_kept_partitions():
             self._abort(self._timeout_s)
@@ -241,6 +247,8 @@ class ClientPair:
             if listed is not None and listed.name() == "TOPIC_EXCEPTION":
                 error = listed
         problem = f"cannot send to {topic}: {error.str()}"
+        if error.name() == "_MSG_TIMED_OUT":  # librdkafka hides the errors that it has retried
+            return AbortedError(f"{problem}; a broker may be down or slow, or its disk may be full")
         if error.name() in TOO_LARGE and self.producer.shrink_batches(topic, outputs):
             self._replace_producer()
             return AbortedError(f"{problem}; the producer now sends smaller batches")

@@ -117,7 +117,8 @@ class BatchCommitter:
         if record == self._run.timed_out_record:
             _logger.warning(
                 "Group %s has again failed to send the output of %s within transaction.timeout.ms=%d. It has %d "
-                "records and %d bytes. If the brokers are healthy, raise that setting, or send less in one call.",
+                "records and %d bytes. If the brokers are healthy, raise that setting, or send less in one call. "
+                "A broker's full disk has the same effect.",
                 self._options.group,
                 record,
                 timeout_ms,

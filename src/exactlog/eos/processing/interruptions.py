@@ -13,7 +13,7 @@ class OutputRejectedError(AbortedError):
 
 
 class LookupInterruptedError(Exception):
-    """A signal handler raised the cause while the processor read a topic's settings, so no record is at fault."""
+    """The check of an output was interrupted by its cause, such as a signal or an outage, so no record is at fault."""
 
 
 class DatabaseOutageError(Exception):
@@ -30,7 +30,7 @@ class PositionsChangedError(RestartNeededError):
 
 @contextmanager
 def raising_interruptions() -> Iterator[None]:
-    """Raise a signal handler's own exception in place of the errors that wrap it.
+    """Raise an interruption's own exception in place of the errors that wrap it.
 
     confluent-kafka's admin client runs signal handlers, but does not check whether they have raised. Python then
     raises a `SystemError` with that exception as its cause, from the same call or a later one.

@@ -69,10 +69,15 @@ class OutputProducer:
         reported: KafkaError | None = reported_error(error, self.client)
         return reported
 
-    def flush(self, deadline: float) -> None:
-        """Wait for the deliveries, but only until one fails, because later records then stay queued until the abort."""
-        while self.client.flush(_FLUSH_STEP_S) and self.reports.undelivered is None and monotonic() < deadline:
-            pass
+    def flush(self, deadline: float) -> bool:
+        """Wait for the deliveries, and return whether all have ended.
+
+        A failure ends the wait, because later records then stay queued until the abort.
+        """
+        while queued := self.client.flush(_FLUSH_STEP_S):
+            if self.reports.undelivered is not None or monotonic() >= deadline:
+                break
+        return not queued
 
     def produce(self, outputs: Sequence[Output]) -> None:
         # No local variable refers to the producer, because a traceback would then keep it connected after `close`.

@@ -77,6 +77,7 @@ def _run_loops(state: RunState, admin: TopicAdmin, refill: DatabaseRefill | None
                 if not has_connected:
                     with closing(admin):
                         _prepare_topics(job, admin)
+                state.note_connected(clients)
                 claim.note_connected(clients)
                 has_connected = True
                 if not follow and state.backlog is None:

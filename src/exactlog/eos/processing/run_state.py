@@ -8,6 +8,7 @@ from exactlog.eos.blocks import retry_pause_s
 from exactlog.eos.processing.backlog import InitialBacklog
 from exactlog.eos.processing.call_pool import CallPool
 from exactlog.eos.processing.calls import HandlerCaller
+from exactlog.eos.processing.clients import ClientPair
 from exactlog.eos.processing.job import ProcessorJob
 from exactlog.eos.processing.output_retention import OutputRetention
 from exactlog.eos.processing.positions import PositionTracker
@@ -39,6 +40,10 @@ class RunState:
     def __post_init__(self) -> None:
         self.records_per_transaction = self.job.options.records_per_batch_max
         self.retention = OutputRetention(self.job.options.settings.admin)
+
+    def note_connected(self, clients: ClientPair) -> None:
+        if self.sql is not None:
+            self.sql.clients = clients
 
     def back_off(self) -> None:
         self.failures += 1

@@ -29,9 +29,16 @@ from exactlog.concurrency.held_tasks import start_task
 from exactlog.eos.processing.admin import TopicAdmin
 from exactlog.eos.processing.batch import BATCH_BYTES_MAX, Handled, Output, output_bytes
 from exactlog.eos.processing.calls import CallResults, HandlerCaller
+from exactlog.eos.processing.clients import ClientPair
 from exactlog.eos.processing.event_loops import RunCoroutine
 from exactlog.eos.processing.failures import LETTER_HINT, is_outage, record_failed
-from exactlog.eos.processing.interruptions import DatabaseOutageError, LookupInterruptedError, OutputRejectedError
+from exactlog.eos.processing.interruptions import (
+    AbortedError,
+    DatabaseOutageError,
+    LookupInterruptedError,
+    OutputRejectedError,
+    raising_interruptions,
+)
 from exactlog.eos.processing.job import ProcessorJob
 from exactlog.eos.processing.list_calls import ListCaller
 from exactlog.eos.processing.records import Record, partition_of
@@ -80,8 +87,13 @@ class SqlHandlerCaller:
         )
         self.late_sends = self._calls.late_sends
         self._checks = OutputValidator(
-            job.options.settings.producer, admin, now_ms=job.options.delays.now_ms, blocking=blocking
+            job.options.settings.producer,
+            admin,
+            now_ms=job.options.delays.now_ms,
+            blocking=blocking,
+            send_trial=self._send_trial,
         )
+        self.clients: ClientPair | None = None  # the run's current ones
         self._attempted = CallResults([])
         self._released: list[Output] | None = None  # identifies the last record whose savepoint may be released
 
@@ -94,7 +106,10 @@ class SqlHandlerCaller:
         while True:  # calls that commit their rows alone still share a transaction of the log
             is_alone = self._reads.needs_lone_commits and not self._options.takes_lists
             try:
-                outcome = self._handle_once(records[start : start + 1 if is_alone else None], deadline - monotonic())
+                with raising_interruptions():
+                    outcome = self._handle_once(
+                        records[start : start + 1 if is_alone else None], deadline - monotonic()
+                    )
             except DatabaseOutageError:
                 if not handled:
                     raise
@@ -130,7 +145,8 @@ class SqlHandlerCaller:
     def commit_letter(self, record: Record, letter: list[Output]) -> None:
         """Move the position past a failed record, with its dead letter as the output."""
         try:
-            self.progress.run(partial(self._checks.check, letter))
+            with raising_interruptions():
+                self.progress.run(partial(self._checks.check, letter))
         except OutputRejectedError as error:
             raise record_failed(record, error, LETTER_HINT) from error
         self.progress.save(self.progress.after([(record, letter)]))
@@ -182,6 +198,16 @@ class SqlHandlerCaller:
                 raise self.late_sends[0]
             changes.update(self.progress.after(outcome.handled))
         return outcome
+
+    def _send_trial(self, output: Output) -> None:
+        """See `OutputValidator`. The producer is idle, because its transactions begin after the handler's calls."""
+        assert self.clients is not None, "a handler runs only while there are clients"
+        try:
+            self.clients.commit(self._options.delays.stamped([output]), [], is_trial=True)
+        except OutputRejectedError:
+            raise
+        except AbortedError as error:  # no rows commit, and the records are handled again after a pause
+            raise DatabaseOutageError(f"the broker's check of a large record: {error}") from error
 
     def _needs_commit(self) -> bool:
         return self._reads.needs_lone_commits or self._tables.needs_commit()
