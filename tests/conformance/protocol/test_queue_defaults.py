@@ -17,6 +17,7 @@ from tests.support.raw_shares import (
     ACCEPT,
     REJECT,
     RELEASE,
+    RENEW,
     ShareMember,
     acquired_in,
     alter_share_offsets,
@@ -113,24 +114,70 @@ def test_attempts_span_fifteen_seconds_and_end_in_a_dead_letter(broker, worker):
     assert (letter.offset, letter.delivery_count, letter.copy) == (0, 5, None)
 
 
-def work(broker, worker, job_ms):
+def work(broker, worker, job_ms, *, poll_ms=0, rest_ms=0):
     """Finish the queue in polls of the default size, and return the size of each and whether its lock has held."""
     polls = []
     while not polls or worker.progress()[1]:
         ranges = [(first, last, ACCEPT) for first, last, _ in worker.fetch()]
         count = sum(last - first + 1 for first, last, _ in ranges)
-        broker.clock.advance_ms(count * job_ms if ranges else 1_000)
+        broker.clock.advance_ms(poll_ms + count * job_ms if ranges else 1_000)
         if ranges:
             polls.append((count, worker.acknowledge(*ranges) == 0))
+            broker.clock.advance_ms(rest_ms)
     return polls
 
 
 def test_polls_shrink_until_slow_jobs_fit_their_lock_and_grow_again_with_quick_jobs(broker, worker):
     add_jobs(worker, 600)
-    assert work(broker, worker, 1_000) == [(500, False), (50, False), *[(10, True)] * 60]
+    polls = work(broker, worker, 1_000)
+    assert polls[:2] == [(500, False), (50, False)]
+    assert all(has_held for _, has_held in polls[2:])
+    assert [count for count, _ in polls[2:13]] == [5, 10, 20, 10, 10, 20, 10, 10, 10, 20, 10]  # the trials become rarer
     add_jobs(worker, 1_130)
     assert [count for count, _ in work(broker, worker, 0)] == [10, 20, 40, 80, 160, 320, 500]
     assert broker.metrics()["exactlog_share_exhausted_total"] == 0
+
+
+def expire_small_poll(broker, worker, waiting):
+    """Let the lock of eight jobs expire, which limits the polls to one job. Then fill the queue to `waiting` jobs."""
+    configure(worker.raw, "workers", {"share.retry.backoff.ms": 0})
+    add_jobs(worker, 8)
+    worker.fetch()
+    broker.clock.advance_ms(30_000)
+    if waiting > 8:
+        add_jobs(worker, waiting - 8)
+
+
+@pytest.mark.parametrize("times", [{"rest_ms": 60_000}, {"poll_ms": 9_000}, {"poll_ms": 20_000}], ids=str)
+def test_polls_return_to_their_size_if_their_time_does_not_depend_on_it(broker, worker, times):
+    expire_small_poll(broker, worker, 1_511)
+
+    assert work(broker, worker, 0, **times) == [(count, True) for count in (1, 2, 4, 8, 16, 32, 64, 128, 256, 500, 500)]
+
+
+def test_trial_of_slow_jobs_keeps_its_lock_and_the_next_poll_has_the_usual_one(broker, connect, worker):
+    expire_small_poll(broker, worker, 8)
+    assert work(broker, worker, 20_000) == [(count, True) for count in (1, 2, 1, 1, 2, 1)]
+
+    add_jobs(worker, 1)
+    worker.fetch()
+    broker.clock.advance_ms(30_000)
+    assert join(connect(), worker.topic).fetch() == [(8, 8, 2)]
+
+
+def test_released_jobs_do_not_make_polls_larger(broker, worker):
+    expire_small_poll(broker, worker, 100)
+    for attempt in (2, 3):
+        assert worker.fetch() == [(0, 0, attempt)]
+        assert worker.acknowledge((0, 0, RELEASE)) == 0
+
+
+def test_early_renewal_does_not_end_a_poll(broker, worker):
+    expire_small_poll(broker, worker, 100)
+    assert worker.fetch() == [(0, 0, 2)]
+    assert worker.acknowledge((0, 0, RENEW), is_renew_ack=True) == 0
+
+    assert worker.fetch() == [(1, 1, 2)]
 
 
 def test_waiting_worker_gets_a_smaller_poll_after_the_lock_of_another_has_expired(broker, connect, worker):

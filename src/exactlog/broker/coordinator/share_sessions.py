@@ -6,11 +6,12 @@ from contextlib import contextmanager
 from functools import partial
 from uuid import UUID
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 from exactlog.broker.coordinator.share_failures import ShareFailures
 from exactlog.broker.topics.topic_registry import TopicRegistry
 from exactlog.core.group.share.effects import WindowChanged
+from exactlog.core.group.share.held_polls import HeldPolls
 from exactlog.core.model.decisions import Effect
 from exactlog.core.model.metrics import Registry
 from exactlog.storage.partition.committed_log import CommittedLog
@@ -23,13 +24,13 @@ class ShareSession(Struct, eq=False):
         unwatch: stops watching the connection that opened the session.
         epoch: the epoch of the next request.
         partitions: the topic ids and partition indexes. The one that was served longest ago is first.
-        previous_poll: the number of records that the latest fetch returned, if any, and the time of that response.
+        polls: the unacknowledged polls, while the group has a poll limit.
     """
 
     unwatch: Callable[[], None] | None
     epoch: int = 1
     partitions: dict[tuple[UUID, int], None] = {}
-    previous_poll: tuple[int, int] | None = None
+    polls: HeldPolls = field(default_factory=HeldPolls)
 
     def detach(self) -> None:
         """Call and drop `unwatch`, which would keep the session and its connection in a reference cycle."""

@@ -4,7 +4,7 @@ A fetch with epoch 0 opens a session, and each later request of either API count
 the end of the connection that opened it. Closing releases the member's records.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Final, TypeAlias, TypeVar
 from uuid import UUID
@@ -16,7 +16,7 @@ from exactlog.broker.request_context import RequestContext
 from exactlog.broker.topics.topic_registry import Topic
 from exactlog.core.config.definition import INT_MAX
 from exactlog.core.group.share.runs import RecordLock, SharePartition
-from exactlog.core.group.share.window import AcknowledgeType, ShareWindow, parse_acknowledgements
+from exactlog.core.group.share.window import AcknowledgedRange, AcknowledgeType, ShareWindow, parse_acknowledgements
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError
@@ -185,8 +185,20 @@ class SessionRequest:
         is_renewing = any(each.verdict is AcknowledgeType.RENEW for each in ranges)
         if is_renewing and not self.config.share_renew_acknowledge_enable:
             return ErrorCode.INVALID_RECORD_STATE
-        is_held = self.change_window(partition_id, lambda window, lock: window.acknowledge(ranges, lock))
+        is_held = self.change_window(partition_id, partial(self._apply_verdicts, ranges))
         return ErrorCode.NONE if is_held else ErrorCode.INVALID_RECORD_STATE
+
+    def _apply_verdicts(self, ranges: Sequence[AcknowledgedRange], window: ShareWindow, renewal: RecordLock) -> bool:
+        is_held = window.acknowledge(ranges, renewal)
+        if is_held and self.session.polls:
+            self.session.polls.on_acknowledged(
+                renewal,
+                window.locks(),
+                released=sum(each.end - each.first for each in ranges if each.verdict is AcknowledgeType.RELEASE),
+                lock_ms=self.config.share_record_lock_duration_ms,
+                now_ms=self.context.broker.clock.monotonic_ms(),
+            )
+        return is_held
 
     async def commit(self) -> ErrorCode:
         """Wait for the commit. If it fails, fail all acknowledgements and return the error for the partitions."""
