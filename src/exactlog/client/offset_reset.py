@@ -8,8 +8,8 @@ from msgspec import Struct
 
 from exactlog.client.groups import EMPTY, CommittedOffset, GroupDescription
 from exactlog.client.ports import EARLIEST, LATEST, Client
+from exactlog.core.deltalog.deleted_times import describe_expired, describe_trimmed
 from exactlog.core.group.limits import PROCESSOR_MARK, is_processor_group
-from exactlog.core.log.deleted_times import describe_expired, describe_trimmed
 from exactlog.core.log.positions import ORIGIN_PATTERN, check_tombstones, parse_origin
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import DataLossError, KafkaError, NotFoundError

@@ -12,7 +12,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from msgspec.structs import replace
 
-from exactlog.core.log.deleted_times import describe_expired, describe_trimmed
+from exactlog.core.deltalog.deleted_times import describe_expired, describe_trimmed
 from exactlog.core.model.errors import DataLossError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.read.kafka_options import EARLIEST, Offsets, Times

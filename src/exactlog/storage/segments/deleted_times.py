@@ -1,4 +1,4 @@
-"""Finds the greatest timestamp of the records that are about to be deleted, for `core.log.deleted_times`.
+"""Finds the greatest timestamp of the records that are about to be deleted, for `core.deltalog.deleted_times`.
 
 The result is always the timestamp of a real record. A segment's own maximum would not do, because it includes markers
 and the records that stay. A read of exactly the range that a trim has kept would then fail.
