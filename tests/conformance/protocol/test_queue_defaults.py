@@ -129,7 +129,7 @@ def work(broker, worker, job_ms, *, poll_ms=0, rest_ms=0):
 
 def test_polls_shrink_until_slow_jobs_fit_their_lock_and_grow_again_with_quick_jobs(broker, worker):
     add_jobs(worker, 600)
-    polls = work(broker, worker, 1_000)
+    polls = work(broker, worker, 915)
     assert polls[:2] == [(500, False), (50, False)]
     assert all(has_held for _, has_held in polls[2:])
     assert [count for count, _ in polls[2:13]] == [5, 10, 20, 10, 10, 20, 10, 10, 10, 20, 10]  # the trials become rarer

@@ -94,7 +94,7 @@ class PollLimit:
         """
         assert self._records_max is not None
         count, limit = poll.count - released, self._records_max
-        fitting = round(count * lock_ms / (_LOCK_FRACTION * max(held_ms, 1)))
+        fitting = count * lock_ms // (_LOCK_FRACTION * max(held_ms, 1))
         self._records_max = max(limit, min(2 * count, fitting))
         if 2 * released >= poll.count:
             return
