@@ -181,7 +181,7 @@ def _codec_of(name: object) -> Compression:
     return _CODECS.get(str(name).lower(), Compression.NONE)
 
 
-def _bytes_max(batch: bytes, codec: Compression) -> float:
+def _bytes_max(batch: bytearray, codec: Compression) -> float:
     """Return a size that a batch does not exceed with any implementation of a codec, at any level that compresses."""
     if codec is Compression.NONE:
         return len(batch)
