@@ -12,7 +12,8 @@ import pytest
 
 from demo.served_broker import ServedBroker
 from exactlog.cli.main import main
-from exactlog.testing import Cluster
+from exactlog.core.group.share.poll_limit import PollLimit
+from exactlog.testing import Broker, Cluster
 from tests.peers.apache_kafka import KAFKA_VERSION
 from tests.peers.gate import skip_without_peer
 from tests.peers.go_programs import build_go_program
@@ -202,3 +203,28 @@ def test_each_job_is_done_or_has_one_dead_letter_and_a_redrive_finishes_the_rest
             assert [run("group", "redrive", queue.group)[0]["resent"] for _ in range(2)] == [len(dead), 0]
             pool.wait_until(lambda: queue.progress()[1] == 0)
             assert pool.done() == set(range(JOBS))
+
+
+@pytest.mark.timeout(600, func_only=True)  # the first run also builds a worker
+def test_polls_of_each_client_return_to_their_size_after_an_expired_lock(job_command, tmp_path, monkeypatch):
+    def note_size(limit, count, *, is_full):
+        if (poll := begin(limit, count, is_full=is_full)) is not None:
+            limited.append(count)
+        return poll
+
+    def add_jobs(kind, numbers):
+        raw.produce(topic, batch_of(*(f"{kind} {number}".encode() for number in numbers)))
+
+    limited, begin = [], PollLimit.begin
+    monkeypatch.setattr(PollLimit, "begin", note_size)
+    with Broker() as broker, RawClient(broker.port) as raw:
+        topic = raw.create_topic("jobs")
+        add_jobs("slow", range(100))
+        command = [*job_command, broker.bootstrap_servers, "workers", "jobs", tmp_path / "fixed"]
+        with Supervisor(command, tmp_path / "history") as workers:
+            workers.wait_for_jobs(1)
+            broker.clock.advance_ms(30_000)
+            add_jobs("quick", range(100, 300))
+            workers.wait_for_jobs(300)
+
+    assert (limited[0], max(limited)) == (1, 10)
