@@ -92,7 +92,7 @@ def test_blocking_transaction_sees_its_own_events_and_warns_of_other_writes(log_
                 with transaction.for_writing(journals[topic, key_id], int, add) as entity:
                     entity.append(entity.state + 1)
             with pytest.warns(RuntimeWarning, match="not part of it"):
-                journals[topic, "other"].append([1])
+                journals[topic, "other"].append([1], event_ids=["audit-1"])
         assert entity.appended.seq_nr == 3
         updated = journals[topic, str(key_id)].update(int, add, lambda _: [threading.get_ident()])
         assert updated.state == 7 + threading.get_ident()
@@ -103,7 +103,23 @@ async def test_only_the_task_in_a_transaction_block_is_warned(journals, journal)
     async with journals.transaction():
         await unrelated
         with pytest.warns(RuntimeWarning, match="not part of it"):
-            await journal.update(int, add, lambda _: [1])
+            await journal.update(int, add, lambda _: [1], idempotency_key="k")
+
+
+async def test_lone_write_that_a_repeated_block_would_double_is_rejected(journals, journal, topic):
+    audit = journals[topic, "audit"]
+
+    async def attempt(write):
+        async with journals.transaction():
+            with pytest.warns(RuntimeWarning, match="not part of it"):
+                await audit.append(["tried"], event_ids=["request-1"])
+            await write()
+
+    for write in (lambda: journal.append([1]), lambda: journal.update(int, add, lambda _: [1])):
+        with pytest.raises(JournalInputError, match="not part of it") as caught:
+            await attempt(write)
+        assert "event_ids=" in caught.value.hint
+    assert (await events_of(journal), await events_of(audit)) == ([], ["tried"])
 
 
 @pytest.mark.parametrize("initial", [lambda: None, Empty])

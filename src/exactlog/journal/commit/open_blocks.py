@@ -35,11 +35,20 @@ def transaction_block(parts: Parts, *, is_handler: bool = False) -> Iterator[Non
 def check_lone_write(parts: Parts, *, can_double: bool = False) -> None:
     """Check a write that commits by itself, in case the caller is inside a block of the same `Journals`.
 
-    A transaction block runs once, and may write an audit entry on purpose, so it gets a `RuntimeWarning`. A
-    projection's handler is repeated until it commits, so there a write that `can_double` raises `JournalInputError`.
+    A caller repeats its block after a conflict, and a projection repeats its handler, so a write that `can_double`
+    raises `JournalInputError` in both. In a block, any other such write gets a `RuntimeWarning`.
     """
     blocks = [block for block in _blocks.get() if block.parts is parts]
-    if any(not block.is_handler for block in blocks):
+    is_in_block = any(not block.is_handler for block in blocks)
+    if is_in_block and can_double:
+        raise JournalInputError(
+            "this write is inside a journals.transaction() block but is not part of it, so a repeated block would "
+            "write it again; nothing was written",
+            hint="use transaction.append, transaction.update or transaction.for_writing; for an entry that must stay "
+            "if the block fails, such as an audit entry, write it before the block, or give it an id, as in "
+            "journal.append([entry], event_ids=[request_id])",
+        )
+    if is_in_block:
         warnings.warn(
             "this write is inside a journals.transaction() block but is not part of it, so it stays if the transaction "
             "fails; use transaction.for_writing or transaction.append, or move the write out of the block",
