@@ -108,14 +108,19 @@ class Parts(Struct, frozen=True, kw_only=True):
         """Return the folds with which this process has last loaded an entity, newest first."""
         return [self.folds[key], *self.earlier_folds.get(key, ())] if key in self.folds else []
 
-    def remember_unlisted(self, key: JournalKey, record_id: UUID | None, name: str, seq_nr: int) -> None:
-        """Remember that an entity's state was computed without an event class, for its later snapshots."""
+    def remember_unlisted(self, key: JournalKey, record_id: UUID | None, name: str, seq_nr: int) -> dict[str, int]:
+        """Remember that an entity's state was computed without an event class, for its later snapshots.
+
+        Return the last event of each such name. The caller may raise those numbers.
+        """
         names = self.unlisted[key, record_id] = self.unlisted.pop((key, record_id), {})
         names[name] = max(seq_nr, names.get(name, 0))
         if len(self.unlisted) > self.settings.journals_remembered_max:
             del self.unlisted[next(iter(self.unlisted))]
+        return names
 
     def forget_unlisted(self, key: JournalKey, record_id: UUID | None, *, to_seq_nr: int) -> None:
         """Forget the names of the events up to a number, so that no later snapshot gets an erased one."""
         if names := self.unlisted.get((key, record_id)):
-            self.unlisted[key, record_id] = {name: seq_nr for name, seq_nr in names.items() if seq_nr > to_seq_nr}
+            for name in [name for name, seq_nr in names.items() if seq_nr <= to_seq_nr]:
+                del names[name]

@@ -52,6 +52,9 @@ class EventCodec(Protocol):
         """Return the object in a payload. Raises `DecodeError` if the payload does not match its type."""
 
 
+_NAME_TYPES = (str, int)
+
+
 class TypedEvents:
     """The default `EventCodec`.
 
@@ -79,6 +82,7 @@ class TypedEvents:
                         f"two event classes have the name {name!r}", hint="give one of them another tag"
                     )
         self.classes = frozenset(kind for named in self._types.values() for kind in named.values())
+        self._name_fields = (CLASS_FIELD, *self._types, TYPE_FIELD)
         self.expects_dicts = dict in listed or not listed
         self._lists_dict = dict in listed
         self._has_revisions = any(revision_of(kind) > 1 for kind in self.classes)
@@ -178,8 +182,8 @@ class TypedEvents:
         if type(event) in self.classes:
             return str(_name_of(type(event))[1])
         if type(event) is dict:
-            for field in (CLASS_FIELD, *self._types, TYPE_FIELD):
-                if type(event.get(field)) in {str, int}:
+            for field in self._name_fields:
+                if field in event and type(event[field]) in _NAME_TYPES:
                     return str(event[field])
         return None
 

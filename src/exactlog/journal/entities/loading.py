@@ -11,7 +11,6 @@ under an earlier name, and the entity could not be loaded without it.
 import logging
 from collections.abc import AsyncIterator, Iterator
 from typing import NamedTuple
-from uuid import UUID
 
 import msgspec
 
@@ -112,8 +111,8 @@ async def replay(
     assert found is not None
     last = min(found.seq_nr, to_seq_nr)
     seq_nr, state, unlisted = await _starting_point(key, parts, view, fold, last)
-    if dict_types is not None:
-        dict_types.update(unlisted)
+    names = set() if dict_types is None else dict_types
+    names.update(unlisted)
     if found.delete_to:  # the events may be erased, and then only the snapshot says which of their names remain
         parts.forget_unlisted(key, found.record_id, to_seq_nr=max(seq_nr, found.delete_to))
     for inherited in unlisted:
@@ -129,25 +128,20 @@ async def replay(
         )
     yield seq_nr, state
     if seq_nr < last:
+        codec = parts.codec
+        # Only `events=[dict]` says that no program has classes for these events.
+        remembers = isinstance(codec, TypedEvents) and not codec.has_only_dict_events(state_class=None)
+        remembered: dict[str, int] = {}
         async for row in parts.appender.recent.read_view(key, view, SeqRange(SeqNr(seq_nr + 1), SeqNr(to_seq_nr))):
             event = event_of(key, row, parts.codec, is_strict=True, state=state)
-            if type(event) is dict:
-                _note_type_name(key, parts, event, dict_types, record_id=found.record_id, seq_nr=row.seq_nr)
+            if type(event) is dict and isinstance(codec, TypedEvents) and (name := codec.class_name_of(event)):
+                if remembered.get(name, SEQ_NR_MAX) < row.seq_nr:  # most events, so this must be quick
+                    remembered[name] = row.seq_nr
+                elif remembers:
+                    remembered = parts.remember_unlisted(key, found.record_id, name, row.seq_nr)
+                names.add(name)
             state = fold.evolve(state, event)
             yield row.event.seq_nr, state
-
-
-def _note_type_name(
-    key: JournalKey, parts: Parts, event: object, dict_types: set[str] | None, *, record_id: UUID | None, seq_nr: int
-) -> None:
-    """Collect the type name in a `dict` event. A program that uses classes also remembers it for its snapshots."""
-    codec = parts.codec
-    if not isinstance(codec, TypedEvents):
-        return
-    if codec.classes and (name := codec.class_name_of(event)) is not None:
-        parts.remember_unlisted(key, record_id, name, seq_nr)
-    if dict_types is not None and (name := codec.class_name_of(event)) is not None:
-        dict_types.add(name)
 
 
 def _lacks_listed_class(recorded: SnapshotMetadata, codec: EventCodec) -> bool:
