@@ -55,9 +55,8 @@ def transaction(
     Args:
         producer: a `confluent_kafka.Producer` with a `transactional.id`, or a started `aiokafka.AIOKafkaProducer` with
             a `transactional_id`. Threads and tasks may share it for blocks without a consumer, which take turns.
-        consumer: an optional consumer of the same library, in a group and without auto-commit. confluent-kafka does not
-            expose its settings, so set `enable.auto.commit` to false yourself. Otherwise a failed block raises
-            `InputLostError` if auto-commit has passed its records.
+        consumer: an optional consumer of the same library, in a group and without auto-commit. confluent-kafka
+            enables that by default, so set `enable.auto.commit` to false.
         records: the consumed records that the block processes, as a list or as the result of aiokafka's `getmany`. The
             block commits their offsets. It raises `RebalancedError` if one is listed twice, is already committed, or
             was read before a rewind or a rebalance, and `InputLostError` if unread records before them were deleted.
@@ -68,9 +67,10 @@ def transaction(
 
     Raises:
         TypeError: the objects come from an unsupported library, or from two libraries.
-        ConfigError: an aiokafka consumer has no group, has auto-commit enabled or reads uncommitted records, or
-            `records` is given without a consumer or with `retries`. A block raises it if it is nested in another block
-            of its producer, overlaps one while either has a consumer, or gets no offsets for what its consumer read.
+        ConfigError: the consumer has auto-commit enabled, an aiokafka consumer has no group or reads uncommitted
+            records, or `records` is given without a consumer or with `retries`. A block raises it if it is nested in
+            another block of its producer, overlaps one while either has a consumer, or gets no offsets for what its
+            consumer read.
         TransactionError: raised by the block; see `exactlog.eos.errors`.
     """
     client: TransactionalClient

@@ -14,6 +14,7 @@ from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ConfigError
 from exactlog.core.protocol.messages.list_offsets import DELETED_RECORDS_END
 from exactlog.eos.client import Message, PlainCommit
+from exactlog.eos.confluent_auto_commit import disarm_auto_commit
 from exactlog.eos.consumer_state import ConsumerState, Membership, PartitionKey
 from exactlog.eos.errors import TransactionError, code_of, error_of, missing_topic_error
 
@@ -38,6 +39,11 @@ class ConfluentClient:
 
     def __init__(self, producer: Any, consumer: Any, call: Call) -> None:  # noqa: ANN401  the user's own objects
         self._kafka = import_module("confluent_kafka")  # installed, because the caller's objects come from it
+        if consumer is not None and disarm_auto_commit(consumer):
+            raise ConfigError(
+                "the consumer has auto-commit enabled, so it would commit records that no block has processed",
+                hint="create it with enable.auto.commit set to false",
+            )
         self._producer = producer
         self._consumer = consumer
         self._call = call

@@ -95,7 +95,14 @@ async def test_records_that_are_deleted_after_they_were_read_are_no_loss(shop, c
     assert shop.sent() == [*ALL, b"a", b"b", b"c", b"d", b"e"]
 
 
-def auto_committing(shop, interval_ms=50):
+@pytest.fixture
+def auto_committing(monkeypatch):
+    """Return a function that creates a consumer whose auto-commit a block cannot see, as with an untested version."""
+    monkeypatch.setattr("confluent_kafka.__version__", "99.0.0")
+    return with_auto_commit
+
+
+def with_auto_commit(shop, interval_ms=50):
     settings = {"group.id": shop.name, "auto.offset.reset": "earliest", "auto.commit.interval.ms": interval_ms}
     consumer = Consumer({"bootstrap.servers": shop.judge.bootstrap, **QUIET, **settings})
     shop.face.open.append(consumer)
@@ -105,7 +112,7 @@ def auto_committing(shop, interval_ms=50):
 
 @only_confluent
 @pytest.mark.parametrize("has_records", [True, False])
-async def test_failed_block_reports_the_records_that_auto_commit_has_passed(shop, has_records):
+async def test_failed_block_reports_the_records_that_auto_commit_has_passed(shop, has_records, auto_committing):
     producer, consumer = await shop.producer(), auto_committing(shop, interval_ms=3_600_000)
     async with transaction(producer, consumer, records=await read(consumer)):
         pass
@@ -126,7 +133,7 @@ async def test_failed_block_reports_the_records_that_auto_commit_has_passed(shop
 
 
 @only_confluent
-async def test_auto_commit_before_the_first_block_is_not_taken_for_a_rebalance(shop):
+async def test_auto_commit_before_the_first_block_is_not_taken_for_a_rebalance(shop, auto_committing):
     producer, consumer = await shop.producer(), auto_committing(shop)
     orders = await read(consumer)
     wait_until(lambda: shop.committed() == [3, 3])
@@ -136,7 +143,7 @@ async def test_auto_commit_before_the_first_block_is_not_taken_for_a_rebalance(s
 
 
 @only_confluent
-async def test_auto_commit_that_has_passed_only_processed_records_changes_no_error(shop):
+async def test_auto_commit_that_has_passed_only_processed_records_changes_no_error(shop, auto_committing):
     producer, consumer = await shop.producer(), auto_committing(shop, interval_ms=3_600_000)
     with pytest.raises(ZeroDivisionError):
         await bill(shop, producer, consumer, await read(consumer), then=fail)
@@ -150,7 +157,7 @@ async def test_auto_commit_that_has_passed_only_processed_records_changes_no_err
 
 
 @only_confluent
-async def test_offsets_of_a_successor_leave_an_expelled_members_error_retryable(shop, expel):
+async def test_offsets_of_a_successor_leave_an_expelled_members_error_retryable(shop, expel, auto_committing):
     producer, consumer = await shop.producer(), auto_committing(shop, interval_ms=3_600_000)
 
     async def lose_partitions_in_block():

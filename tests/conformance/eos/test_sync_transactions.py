@@ -159,7 +159,9 @@ def test_idle_producer_keeps_its_id_under_the_default_settings():
 def test_block_without_output_asks_for_a_new_producer_after_its_id_expired():
     with (
         Broker(config=KAFKA_EXPIRY) as broker,
-        closing(Consumer({**broker.client_config(), **QUIET, "group.id": "filter"})) as consumer,
+        closing(
+            Consumer({**broker.client_config(), **QUIET, "group.id": "filter", "enable.auto.commit": False})
+        ) as consumer,
     ):
         broker.create_topic("orders")
         consumer.assign([TopicPartition("orders", 0)])

@@ -27,7 +27,7 @@ NOWHERE = {"bootstrap.servers": "127.0.0.1:1", "log_level": 0}
 
 @pytest.fixture
 def consumer():
-    with Consumer({**NOWHERE, "group.id": "g"}) as consumer:
+    with Consumer({**NOWHERE, "group.id": "g", "enable.auto.commit": False}) as consumer:
         yield consumer
 
 
