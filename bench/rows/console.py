@@ -21,7 +21,7 @@ from confluent_kafka.cimpl import NewTopic
 
 from bench.harness.loads import client_settings
 from bench.harness.rows import VALUE, Figures, MeasurementError, Row, Run, Session, latencies_ms, p99
-from bench.harness.systems import UNSYNCED, WITH_REGISTRY, new_broker, new_folder
+from bench.harness.systems import UNSYNCED, WITH_HTTP, WITH_REGISTRY, new_broker, new_folder
 from demo.served_broker import ServedBroker
 from exactlog.client.registry import RegistryClient
 from exactlog.core.schemas.framing import id_prefix
@@ -32,6 +32,7 @@ from exactlog.testing import Broker
 
 TOPICS = 2_000
 RECORDS = 1_000_000
+GROUPS = 5_000
 _TOPICS_PER_REQUEST = 250
 
 
@@ -73,6 +74,20 @@ def _get(url: str) -> bytes:
 def _page(path: str, session: Session, *, is_large: bool) -> Run:
     load = partial(_get, _broker(session, is_large=is_large).ready["http_url"] + path)
     load()
+    return lambda seconds: {VALUE: statistics.median(latencies_ms(load, seconds / 5))}
+
+
+def _groups_page(session: Session, *, is_large: bool) -> Run:
+    """Time the first page of the groups, each of which has unread records in `orders`."""
+    count = GROUPS // _divisor(session, is_large=is_large)
+    broker = session.enter_context(new_broker(session, *UNSYNCED, *WITH_HTTP))
+    fill(broker.address, topic_count=0, record_count=100)
+    url, body = broker.ready["http_url"], json.dumps({"offsets": [{"topic": "orders", "offset": 0}]}).encode()
+    for number in range(count):
+        urlopen(Request(f"{url}/api/v1/groups/group-{number:04}/offsets", body, method="PUT")).close()
+    load = partial(_get, f"{url}/groups")
+    if b"group-0000" not in load():
+        raise MeasurementError("the page does not list the first group")
     return lambda seconds: {VALUE: statistics.median(latencies_ms(load, seconds / 5))}
 
 
@@ -194,6 +209,14 @@ def _search_row(name: str, work: str, query: str, match_count: int) -> Row:
 ROWS: Final = (
     _page_row("topics", "/topics"),
     _page_row("records", "/topics/orders"),
+    Row(
+        "console-groups",
+        "The console's first page of 5,000 groups",
+        "ms",
+        partial(_groups_page, is_large=True),
+        partial(_groups_page, is_large=False),
+        "500 groups",
+    ),
     _search_row("text", "for rare text", "contains=order-0000007", 1),
     _search_row("decoding", "that decodes every record", "until=1", 0),
     Row(
