@@ -48,10 +48,12 @@ def test_one_of_2000_topics_is_found_configured_and_deleted(http, page, expect, 
     click(page, "Details")
 
     click(page, "Change retention.ms")
-    page.get_by_label("New value").fill("3600000")
+    page.get_by_label("New value").fill("1h")
     page.keyboard.press("Enter")
+    click(page, "Save", "button")
     expect(page.get_by_role("row").filter(has_text="set on the topic")).to_contain_text("1 hour")
     click(page, "Change retention.ms")
+    click(page, "Restore the default…", "button")
     click(page, "Restore the default", "button")
     click(page, "Add partitions…")
     page.get_by_label("New total").fill("2")

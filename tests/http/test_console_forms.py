@@ -285,7 +285,7 @@ def test_mistake_returns_the_form_with_its_input(broker, http, page, expect, top
         (f"{base}/resend?{FIRST}", {"value": "", "headers": "a=1\nb"}, "Resend", "line 2 of the headers"),
         (base, {"contains": "tea", "since": "noon"}, "Search", "noon"),
         ("/topics", {"name": topic, "partitions": "3"}, "Create", "already exists"),
-        (f"{base}/setting?key=retention.ms", {"value": "a week"}, "Save", "retention.ms"),
+        (f"{base}/setting?key=retention.ms", {"value": "a week"}, "Preview", "retention.ms"),
         (f"{base}/delete", {"name": "other"}, "Delete the topic", "nothing was deleted"),
         (f"/group/reset?id={topic}", {"topic": "missing", "partition": "0"}, "Preview", "does not exist"),
         (f"/group/reset?id={topic}", {"topic": "not a name"}, "Preview", "topic"),

@@ -1,17 +1,28 @@
 """A topic's page explains its size, and each confirmation names what is lost."""
 # ruff: noqa: F401, F811  the fixtures are imported
 
-import pytest
+import os
+import re
+import shutil
+import subprocess
 
+import pytest
+from confluent_kafka import Consumer, TopicPartition
+
+from demo.served_broker import EXACTLOG, ServedBroker
+from exactlog.core.text.quantities import setting_in_units
 from exactlog.testing import Broker, Security
-from tests.http.support import commit_offset, with_client
+from tests.durability.test_disk_reserve import write
+from tests.http.support import commit_offset
 from tests.http.test_console_forms import WIDTHS, in_browser
 from tests.http.test_console_lists import text_of
 from tests.http.test_console_schemas import check_screen, press
 from tests.http.test_corrected_letters import correction, redrive
 from tests.http.test_late_groups import broker, console_url, fail, http, produce, run_once, shop, waiting
+from tests.security.support import QUICK, USERS, acl, connected
 from tests.support.job_queues import JobQueue
 from tests.support.raw_client import RawClient
+from tests.support.waiting import wait_until
 
 
 @in_browser
@@ -61,3 +72,132 @@ def test_deletions_of_a_share_group_and_of_its_letters_name_their_effects(broker
     broker.configure_group(queue.group, {"share.auto.offset.reset": "latest"})
     page.reload()
     expect(page.locator("main")).to_contain_text("It skips all earlier jobs")
+
+
+def config_of(http, topic):
+    return {
+        each["name"]: each["value"] for each in http.get(f"topics/{topic}").json["configs"] if not each["is_default"]
+    }
+
+
+def preview(page, url, text):
+    page.goto(url)
+    page.get_by_label("New value").fill(text)
+    press(page, "Preview")
+    return page.locator("#forecast")
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "expected"),
+    [
+        ("retention.ms", "1d", "86400000"),
+        ("retention.bytes", "10GB", "10000000000"),
+        ("retention.bytes", " 1.5 gib", "1610612736"),
+        ("retention.bytes", "7B", "7"),
+        ("retention.bytes", "-1", "-1"),
+        ("retention.bytes", "1d", "1d"),
+        ("retention.bytes", "10G", "10G"),
+        ("retention.ms", "10GB", "10GB"),
+    ],
+)
+def test_setting_takes_only_the_units_of_its_name(name, text, expected):
+    assert setting_in_units(name, text) == expected
+
+
+@in_browser
+@pytest.mark.parametrize("width", WIDTHS)
+def test_shorter_retention_names_the_groups_that_lose_records(broker, http, page, expect, *, width, tmp_path):
+    broker.create_topic("usage")
+    for _ in range(4):
+        produce(broker, "usage", ago_min=3 * 24 * 60)
+    for group, offset in (("slow", 1), ("quick", 4)):
+        commit_offset(broker, group, "usage", offset)
+    page.set_viewport_size({"width": width, "height": 900})
+    page.goto("/topics/usage/details")
+    expect(page.locator("#size")).to_contain_text(
+        re.compile("oldest record is from .*, 3 d ago.*no retention", re.DOTALL)
+    )
+
+    forecast = preview(page, "/topics/usage/setting?key=retention.ms", "1d")
+    expect(forecast).to_contain_text("The retention frees")
+    expect(forecast.locator(".bad")).to_have_text(["Group slow loses 3 unread records."])
+    assert page.evaluate("document.documentElement.scrollWidth") <= width
+    check_screen(page, tmp_path / "preview")
+
+    commit_offset(broker, "quick", "usage", 2)
+    press(page, "Save")
+    expect(page.get_by_role("alert")).to_contain_text("more groups would now lose records")
+    expect(forecast.locator(".bad")).to_have_count(2)
+
+    page.get_by_label("New value").fill("10d")
+    press(page, "Save")
+    expect(forecast).to_contain_text("No group loses an unread record")
+    assert config_of(http, "usage") == {}
+
+    press(page, "Save")
+    expect(page.locator("#size")).to_contain_text(re.compile(r"It frees the next .* in about (7d|6d23h)"))
+    assert config_of(http, "usage") == {"retention.ms": "864000000"}
+    assert page.evaluate("document.documentElement.scrollWidth") <= width
+    check_screen(page, tmp_path / "details")
+
+
+@in_browser
+def test_retention_of_a_compacted_topic_says_that_it_has_no_effect(broker, http, page, expect):
+    broker.create_topic("prices", config={"cleanup.policy": "compact"})
+
+    expect(preview(page, "/topics/prices/setting?key=retention.bytes", "10GB")).to_contain_text("has no effect")
+    press(page, "Save")
+
+    expect(page.locator("#size")).to_contain_text("has no effect")
+    expect(page.locator("tr", has_text="9.3 GiB").locator(".warning")).to_have_text("no effect")
+    assert config_of(http, "prices")["retention.bytes"] == "10000000000"
+
+
+@in_browser
+def test_user_with_few_rights_changes_a_retention_and_sees_no_hidden_group(browser, expect):
+    with Broker(http=True, config=QUICK, security=Security(USERS, acls=True)) as secured:
+        secured.produce("usage", "tea")
+        secured.clock.advance_ms(10_000)
+        with Consumer({**secured.client_config(), "group.id": "secret"}) as consumer:
+            consumer.commit(offsets=[TopicPartition("usage", 0, 0)], asynchronous=False)
+        with connected(secured) as admin:
+            admin.add_acls(*(acl("alice", each, "TOPIC", "usage") for each in ("DELETE", "ALTER_CONFIGS")))
+        credentials = {"username": "alice", "password": USERS["alice"]}
+        with browser.new_context(http_credentials=credentials, ignore_https_errors=True) as context:
+            page = context.new_page()
+            page.goto(f"{secured.http_url}/topics/usage/delete")
+            expect(page.locator("main")).to_contain_text("not counted: you may not read the topic")
+
+            forecast = preview(page, f"{secured.http_url}/topics/usage/setting?key=retention.ms", "1s")
+            expect(forecast).to_contain_text("any group that you may not describe is unknown")
+            assert "secret" not in page.content()
+            expect(forecast.locator(".good")).to_have_count(0)
+            press(page, "Save")
+
+            expect(page.get_by_role("status")).to_have_text("The topic was changed.")
+
+
+@in_browser
+def test_retention_frees_a_really_full_file_system(page, expect, tmp_path):
+    disk = tmp_path / "disk"
+    disk.mkdir()
+    as_root = ["--map-root-user"] if os.geteuid() else []
+    mount = f'mount -t tmpfs -o size=64m none {disk} && exec "$@"'
+    private = ["unshare", *as_root, "--mount", "sh", "-c", mount, "sh"]
+    if not shutil.which("unshare") or subprocess.run([*private, "true"], check=False).returncode:
+        pytest.skip("a small disk needs Linux, and root or user namespaces")
+    options = ["--http-port=0", "--flush-mode=none", "--set=retention.check.interval.ms=200"]
+    options += ["--set=file.delete.delay.ms=0"]
+    command = [*private, str(EXACTLOG)]
+    with ServedBroker(disk / "data", log=tmp_path / "broker.log", options=options, command=command) as served:
+        url = served.ready["http_url"]
+        while write(served.address, ["clicks"] * 20, 500_000) != {"KAFKA_STORAGE_ERROR"}:
+            pass
+
+        forecast = preview(page, f"{url}/topics/clicks/setting?key=retention.ms", "1ms")
+        expect(forecast).to_contain_text(re.compile(r"The retention frees \d\d\.\d MiB"))
+        press(page, "Save")
+
+        expect(page.locator("#size")).to_contain_text("has no records to delete")
+        wait_until(lambda: write(served.address, ["clicks"] * 20, 500_000) == {"OK"})
+        page.goto("about:blank")

@@ -89,10 +89,12 @@ async def forecast_trim(client: Client, topic: str, offsets: _Offsets) -> Deleti
     return forecaster.forecast
 
 
-async def forecast_retention(client: Client, topic: str, changes: Mapping[str, str | None]) -> DeletionForecast:
+async def forecast_retention(
+    client: Client, topic: str, changes: Mapping[str, str | None], *, with_losses: bool = True
+) -> DeletionForecast:
     """Predict the effect of a topic's retention after `changes`, in which None restores a key's default.
 
-    Without changes, this describes the present retention.
+    Without changes, this describes the present retention. Finding the losses takes a request for each group.
     """
     forecaster = _Forecaster(client, DeletionForecast(topic=topic, is_trim=False))
     async with forecaster.finding("The effect on disk space and groups"):
@@ -102,7 +104,7 @@ async def forecast_retention(client: Client, topic: str, changes: Mapping[str, s
         cuts = None
         async with forecaster.finding("The effect on disk space and groups"):
             cuts = await forecaster.measure_retention(retention)
-        if cuts is not None:
+        if cuts is not None and with_losses:
             await forecaster.find_losses(*cuts)
     return forecaster.forecast
 

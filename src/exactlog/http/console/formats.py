@@ -58,6 +58,8 @@ def duration(value_ms: int | None) -> str:
         return MISSING
     minutes, seconds = divmod(value_ms // 1000, 60)
     hours, minutes = divmod(minutes, 60)
+    if hours >= 48:
+        return f"{hours // 24:,} d {hours % 24} h".removesuffix(" 0 h")
     if hours:
         return f"{hours} h {minutes} min".removesuffix(" 0 min")
     return f"{minutes} min {seconds} s".removesuffix(" 0 s") if minutes else f"{seconds} s"

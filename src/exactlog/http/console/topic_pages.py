@@ -1,15 +1,24 @@
 """The pages that list, describe, create, configure and delete topics."""
 
+from asyncio.tasks import sleep
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from operator import attrgetter
 from typing import Final, Literal
 
+from msgspec import DecodeError, json
 from starlette.responses import Response
 
 from exactlog.broker.topics.topic_registry import Topic
+from exactlog.client.deletion_forecast import RETENTION_KEYS, forecast_retention
+from exactlog.client.deletion_report import describe_loss, describe_room
+from exactlog.core.config.definition import InvalidConfig, parse_config_value
+from exactlog.core.config.topic_configs import find_topic_config_key
 from exactlog.core.group.limits import is_sink_record
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.errors import NotFoundError
+from exactlog.core.model.ids import TopicPartition
+from exactlog.core.text.quantities import setting_in_units
 from exactlog.http.caller import Caller
 from exactlog.http.console import charts
 from exactlog.http.console.group_lag import blockers_of
@@ -40,9 +49,11 @@ from exactlog.http.models import (
     TopicName,
 )
 from exactlog.http.operations import groups, topics, versions
+from exactlog.http.operations.group_delays import first_timestamp_ms
 from exactlog.http.operations.listing import name_matches
 from exactlog.http.problems import ProblemError, invalid
 from exactlog.storage.partition.partition_log import PartitionLog
+from exactlog.type_preparation import prepared
 
 _DELETING_KEYS: Final = ("retention", "cleanup", "compact")  # parts of the names of settings that can delete records
 _MEASURES: Final[Mapping[str, Callable[[PartitionLog], int]]] = {
@@ -68,7 +79,12 @@ class _DetailsQuery(Input, frozen=True):
 
 
 class _SettingQuery(Input, frozen=True):
+    """With `action`, the page previews a change of the retention."""
+
     key: Name
+    value: ShortText = ""
+    action: Literal["set", "restore"] | None = None
+    changed: bool = False
 
 
 class _Confirmation(Input, frozen=True, kw_only=True):
@@ -78,8 +94,11 @@ class _Confirmation(Input, frozen=True, kw_only=True):
 
 
 class _SettingForm(_Confirmation, frozen=True):
+    """The form of a retention has `losers`, the groups that its page named. A script without it gets no preview."""
+
     value: ShortText = ""
     action: Literal["set", "restore"] = "set"
+    losers: str | None = None
 
 
 class _TopicForm(Input, frozen=True):
@@ -165,19 +184,30 @@ async def _details(exchange: Exchange) -> Response:
     topic = caller.topic(name, Operation.DESCRIBE)
     page = paginate(topics.partitions_of(topic), query.page)
     await caller.open(list(page.items), wait_s=OPENING_WAIT_S)
+    settings = settings_of(await topics.describe_configs(caller, name))
+    forecast = await forecast_retention(await caller.client(), name, {}, with_losses=False) if settings else None
     return render(
         exchange,
         "topic_details",
+        oldest_ms={key.partition: await _oldest_ms(caller, key) for key in page.items},
+        retention=[] if forecast is None else [*describe_room(forecast), *forecast.unknown],
+        is_only_compacted=forecast is not None and forecast.is_only_compacted,
         topic=topic,
         query=query,
         page=page,
         partitions=[topics.describe_partition(caller, key) for key in page.items],
         traffic=charts.trend(exchange.server.trends.traffic.get(topic.topic_id)),
-        settings=settings_of(await topics.describe_configs(caller, name)),
+        settings=settings,
         may_configure=caller.allows(Operation.ALTER_CONFIGS, ResourceType.TOPIC, name),
         may_grow=_may_change(caller, Operation.ALTER, topic),
         may_delete=_may_change(caller, Operation.DELETE, topic),
     )
+
+
+async def _oldest_ms(caller: Caller, key: TopicPartition) -> int | None:
+    await sleep(0)
+    log = caller.open_log(key)
+    return None if log is None else await first_timestamp_ms(log, log.log_start_offset)
 
 
 def _may_change(caller: Caller, operation: Operation, topic: Topic) -> bool:
@@ -190,21 +220,61 @@ def _check_is_same_topic(caller: Caller, name: str, form: _Confirmation, operati
 
 
 async def _edit_setting(exchange: Exchange) -> Response:
-    caller, name, wanted = exchange.caller, topic_name(exchange), exchange.query(_SettingQuery).key
+    caller, name, query = exchange.caller, topic_name(exchange), exchange.query(_SettingQuery)
+    wanted = query.key
     topic = caller.topic(name, Operation.DESCRIBE_CONFIGS)
     settings = settings_of(await topics.describe_configs(caller, name))
     current = next((each for each in settings if each.key.name == wanted), None)
     if current is None:
         raise NotFoundError(f"a topic has no setting {wanted}")
-    can_delete = any(part in wanted for part in _DELETING_KEYS)
-    return render(exchange, "topic_setting", topic=topic, key=current.key, current=current, can_delete=can_delete)
+    forecast = None
+    if query.action is not None and wanted in RETENTION_KEYS:
+        forecast = await forecast_retention(await caller.client(), name, _changes(wanted, query.action, query.value))
+    losses = sorted(forecast.losses if forecast else (), key=lambda each: (-each.count, -each.later_count))
+    return render(
+        exchange,
+        "topic_setting",
+        topic=topic,
+        query=query,
+        key=current.key,
+        current=current,
+        can_delete=any(part in wanted for part in _DELETING_KEYS),
+        is_retention=wanted in RETENTION_KEYS,
+        forecast=forecast,
+        room=describe_room(forecast) if forecast else [],
+        losses=[describe_loss(each) for each in losses],
+        losers=json.encode([each.group for each in losses]).decode(),
+    )
+
+
+def _names_in(text: str) -> set[str]:
+    try:
+        return json.decode(text, type=prepared(set[str]))
+    except DecodeError as error:
+        raise invalid(f"invalid list of groups: {error}") from error
+
+
+def _changes(key: str, action: str, text: str) -> dict[str, str | None]:
+    return {key: setting_in_units(key, text) if action == "set" else None}
 
 
 async def _change_setting(exchange: Exchange) -> Response:
-    name, key, form = topic_name(exchange), exchange.query(_SettingQuery).key, exchange.form(_SettingForm)
-    _check_is_same_topic(exchange.caller, name, form, Operation.ALTER_CONFIGS)
-    change = TopicChange(config={key: form.value if form.action == "set" else None})
-    await topics.change_topic(exchange.caller, name, change)
+    """Change a setting. A retention is previewed first, and again if its value or the groups that lose have changed."""
+    caller, name = exchange.caller, topic_name(exchange)
+    query, form = exchange.query(_SettingQuery), exchange.form(_SettingForm)
+    _check_is_same_topic(caller, name, form, Operation.ALTER_CONFIGS)
+    changes = _changes(query.key, form.action, form.value)
+    if form.losers is not None:
+        key, text = find_topic_config_key(query.key), changes[query.key]
+        if key is not None and text is not None and isinstance(parsed := parse_config_value(key, text), InvalidConfig):
+            raise invalid(parsed.reason, parsed.hint)
+        preview = partial(redirect, exchange, f"/topics/{name}/setting", key=query.key, action=form.action)
+        if query.action is None or changes != _changes(query.key, query.action, query.value):
+            return preview(value=form.value)
+        forecast = await forecast_retention(await caller.client(), name, changes)
+        if not {each.group for each in forecast.losses} <= _names_in(form.losers):
+            return preview(value=form.value, changed="true")
+    await topics.change_topic(caller, name, TopicChange(config=dict(changes)))
     return redirect(exchange, f"/topics/{name}/details", changed="true")
 
 
