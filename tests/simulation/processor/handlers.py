@@ -11,7 +11,7 @@ import time
 from contextlib import contextmanager
 from itertools import takewhile
 
-from exactlog.eos.processing.delays.rules import OriginalRecord
+from exactlog.eos.processing.delay_rules import OriginalRecord
 from tests.simulation.processor.model import Invoice, Order
 from tests.simulation.processor.plan import EXPIRED, INVOICES, TIMEOUTS
 

@@ -8,7 +8,7 @@ from typing import Final
 from exactlog.core.model.arguments import ArgumentChecks
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.errors import ConfigError, ExactlogError
-from exactlog.eos.processing.delays.rules import Delays
+from exactlog.eos.processing.delay_rules import Delays
 from exactlog.eos.processing.settings import NAME, selects
 
 _CHECKS: Final = ArgumentChecks(ConfigError, ConfigError)

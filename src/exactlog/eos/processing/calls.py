@@ -21,8 +21,8 @@ from exactlog.core.model.errors import ConfigError
 from exactlog.core.model.metrics import Histogram
 from exactlog.eos.processing.batch import BATCH_BYTES_MAX, Handled, Output, ProcessorTransaction, SkippedOutput
 from exactlog.eos.processing.crash_point import crash_if_requested
-from exactlog.eos.processing.delays.foreign import foreign_retry_error, is_foreign
 from exactlog.eos.processing.event_loops import RunCoroutine
+from exactlog.eos.processing.foreign_retries import foreign_retry_error, is_foreign
 from exactlog.eos.processing.handler_tasks import complete
 from exactlog.eos.processing.job import ProcessorJob
 from exactlog.eos.processing.records import Record, contents_of, count_records, headers_of, restore

@@ -7,7 +7,7 @@ from exactlog.core.group.retry_format import RetrySource, encode_retry_headers
 from exactlog.core.group.share.dead_letter_format import processor_letter_headers
 from exactlog.eos.errors import RecordFailedError
 from exactlog.eos.processing.batch import ANY_PARTITION, CURRENT_TIME, DeadLetterOutput, RetryOutput
-from exactlog.eos.processing.delays.foreign import ForeignRetryError
+from exactlog.eos.processing.foreign_retries import ForeignRetryError
 from exactlog.eos.processing.interruptions import OutputRejectedError
 from exactlog.eos.processing.options import ProcessorOptions
 from exactlog.eos.processing.records import Record, RecordList

@@ -36,8 +36,8 @@ from exactlog.eos.processing.clients import ClientPair, is_missing_group
 from exactlog.eos.processing.committer import BatchCommitter
 from exactlog.eos.processing.concurrent_dispatch import ConcurrentDispatcher
 from exactlog.eos.processing.delay_report import DelayReporter
-from exactlog.eos.processing.delays.foreign import ForeignRetryError
 from exactlog.eos.processing.delays.gate import DelayGate
+from exactlog.eos.processing.foreign_retries import ForeignRetryError
 from exactlog.eos.processing.interruptions import DatabaseOutageError, RestartNeededError
 from exactlog.eos.processing.partition import PartitionState
 from exactlog.eos.processing.positions import StartPoint

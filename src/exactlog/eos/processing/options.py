@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from exactlog.eos.processing.batch import ProcessorTransaction
-from exactlog.eos.processing.delays.rules import Delays
+from exactlog.eos.processing.delay_rules import Delays
 from exactlog.eos.processing.settings import ClientSettings
 
 _LISTS_PER_BATCH: Final = 10

@@ -5,7 +5,7 @@ import logging
 from exactlog.eos.processing import failures
 from exactlog.eos.processing.assignment import Assignment
 from exactlog.eos.processing.batch import Output, RetryOutput
-from exactlog.eos.processing.delays.foreign import ForeignRetryError
+from exactlog.eos.processing.foreign_retries import ForeignRetryError
 from exactlog.eos.processing.job import ProcessorJob
 from exactlog.eos.processing.partition import PendingRecord
 from exactlog.eos.processing.records import Record

@@ -30,7 +30,7 @@ from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.processing.interruptions import RestartNeededError
 from exactlog.eos.processing.job import ProcessorJob
 from exactlog.eos.processing.processor_format import GroupOffset, Progress, Unsent, print_group_offset
-from exactlog.eos.processing.sql.gaps import RowGap, gap_between
+from exactlog.eos.processing.row_gaps import RowGap, gap_between
 
 _logger = logging.getLogger("exactlog.eos")
 

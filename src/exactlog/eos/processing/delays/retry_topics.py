@@ -11,7 +11,7 @@ from typing import Final
 
 from exactlog.core.model.errors import ConfigError
 from exactlog.eos.processing.admin import TopicAdmin
-from exactlog.eos.processing.delays.rules import Delays
+from exactlog.eos.processing.delay_rules import Delays
 from exactlog.eos.processing.job import ProcessorJob
 from exactlog.eos.processing.options import ProcessorOptions
 from exactlog.eos.processing.settings import NAME

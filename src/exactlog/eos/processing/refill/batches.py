@@ -16,7 +16,7 @@ from exactlog.core.model.errors import DataLossError
 from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.processing import failures, inbox
 from exactlog.eos.processing.batch import BATCH_DURATION_S_MAX, Handled
-from exactlog.eos.processing.delays.foreign import is_foreign
+from exactlog.eos.processing.foreign_retries import is_foreign
 from exactlog.eos.processing.job import ProcessorJob
 from exactlog.eos.processing.partition import PendingRecord
 from exactlog.eos.processing.records import Record, partition_of

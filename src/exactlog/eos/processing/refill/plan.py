@@ -37,8 +37,8 @@ from exactlog.eos.processing.processor_format import GroupOffset, Progress
 from exactlog.eos.processing.refill.batches import ACCEPT_LOSS, RefillDispatcher
 from exactlog.eos.processing.refill.letters import DeadLetterIndex
 from exactlog.eos.processing.refill.reader import RangeReader
+from exactlog.eos.processing.row_gaps import RowGap, gaps_between, group_offsets, is_input
 from exactlog.eos.processing.sql import database_check
-from exactlog.eos.processing.sql.gaps import RowGap, gaps_between, group_offsets, is_input
 from exactlog.eos.processing.starts import report_loss
 
 if TYPE_CHECKING:

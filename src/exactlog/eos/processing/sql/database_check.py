@@ -21,7 +21,7 @@ from exactlog.eos.processing.admin import TopicAdmin
 from exactlog.eos.processing.interruptions import DatabaseOutageError, RestartNeededError
 from exactlog.eos.processing.job import ProcessorJob
 from exactlog.eos.processing.processor_format import GroupOffset, LetterTopic, Progress
-from exactlog.eos.processing.sql.gaps import RowGap, gaps_between, group_offsets, is_input
+from exactlog.eos.processing.row_gaps import RowGap, gaps_between, group_offsets, is_input
 from exactlog.eos.processing.starts import report_gap
 
 if TYPE_CHECKING:

@@ -7,7 +7,7 @@ pass that retry on, and no further attempt would change that. So the retry becom
 
 from exactlog.client.redrive_plan import redrive_command
 from exactlog.core.model.errors import ConfigError
-from exactlog.eos.processing.delays.rules import OriginalRecord
+from exactlog.eos.processing.delay_rules import OriginalRecord
 from exactlog.eos.processing.options import ProcessorOptions
 from exactlog.eos.processing.records import Record
 from exactlog.eos.processing.settings import selects
