@@ -391,8 +391,9 @@ def test_conflict_halves_the_list_and_blames_no_record(broker, books):
 
 @pytest.mark.peer
 @pytest.mark.parametrize("books", ["postgresql"], indirect=True)
-def test_guides_handler_with_copy_bills_each_good_order(broker, books):
-    [block] = [each for each in blocks((PROJECT / "docs/batches.md").read_text()) if ".copy(" in each.text]
+@pytest.mark.parametrize("statement", [".copy(", "unnest("])
+def test_guides_postgresql_handler_bills_each_good_order(broker, books, statement):
+    [block] = [each for each in blocks((PROJECT / "docs/batches.md").read_text()) if statement in each.text]
     names = {}
     exec(block.text, names)
     books.execute("CREATE TABLE invoices (customer text, cents int)")
