@@ -4,5 +4,5 @@ A workload is a module with `async def run(world)`. It takes every choice from t
 promise with `world.check`. The real broker, clients and stores run in one thread on virtual time, so a seed always
 takes the same steps. Any change of the code shifts those steps, so a fix needs an ordinary test that forces its order.
 
-`processor/`, `proxy/`, `exports/` and `spark/` run in real time instead, and describe themselves.
+`processor/`, `order/`, `proxy/`, `exports/` and `spark/` run in real time instead, and describe themselves.
 """

@@ -3,6 +3,7 @@
 from collections import Counter
 
 import pytest
+from confluent_kafka import Producer
 
 from exactlog.client import TopicPartition
 from exactlog.eos import DataLossError
@@ -89,3 +90,32 @@ def test_refill_stops_if_a_deleted_retry_may_have_been_for_its_records(broker, b
 
     with pytest.raises(DataLossError):
         billing.run(refill=True)
+
+
+def refill_behind(broker, books, payments_ms):
+    """Return the calls of a refill, with a timeout that is due at 10 minutes, and payments at these times."""
+    broker.create_topic("timeouts")
+    billing = FlakyBilling(broker, books, {}, topics=["timeouts", "orders"], delays_s={"timeouts": 600})
+    billing.run()
+    books.back_up()
+    producer, start_ms = Producer(broker.client_config()), broker.clock.now_ms()
+    broker.clock.advance_ms(max(payments_ms))
+    producer.produce("timeouts", "1000", timestamp=start_ms)
+    for number, at_ms in enumerate(payments_ms, 5):
+        producer.produce("orders", str(number), timestamp=start_ms + at_ms)
+    assert producer.flush() == 0
+    billing.run()
+    books.restore()
+    billing.run(refill=True)
+    return books.calls
+
+
+@pytest.mark.parametrize(("fast", "punctual"), [(1, 1), (3, 50), (100, 3)])
+def test_refill_places_a_timeout_after_payments_behind_a_fast_clock(broker, books, fast, punctual):
+    calls = refill_behind(broker, books, [45 * 60_000] * fast + [60_000] * punctual)
+
+    assert calls == [*range(5, 5 + fast + punctual), 1000]
+
+
+def test_refill_does_not_delay_a_timeout_for_a_record_that_arrived_hours_late(broker, books):
+    assert refill_behind(broker, books, [60_000, 3 * 3_600_000, 120_000]) == [5, 1000, 6, 7]

@@ -5,6 +5,7 @@ import time
 import pytest
 from confluent_kafka import Producer
 
+from exactlog.eos.processing import merge
 from exactlog.eos.processing.refill import plan, reader
 from tests.conformance.eos import processors, test_refill
 from tests.conformance.eos.processors import copy
@@ -55,7 +56,7 @@ def test_refill_keeps_the_order_while_a_record_is_retried(broker, books):
 
 def test_refill_stops_reading_partitions_that_are_ahead(broker, books, monkeypatch):
     numbers = lose(broker, books, [partition for partition in range(4) for _ in range(100)])
-    monkeypatch.setattr(reader, "_WAITING_BYTES_MAX", 4 * 10_000)  # 29 records of each partition
+    monkeypatch.setattr(merge, "SHARED_BYTES_MAX", 4 * 10_000)  # 29 records of each partition
     waiting = []
     poll = reader.RangeReader.poll
 

@@ -8,7 +8,13 @@ from time import monotonic, sleep
 from typing import Any, Final
 from uuid import UUID
 
-from confluent_kafka import ConsumerGroupTopicPartitions, KafkaException, TopicCollection, TopicPartition
+from confluent_kafka import (
+    ConsumerGroupTopicPartitions,
+    IsolationLevel,
+    KafkaException,
+    TopicCollection,
+    TopicPartition,
+)
 from confluent_kafka.admin import AdminClient, ConfigResource, OffsetSpec  # type: ignore[attr-defined]
 from confluent_kafka.cimpl import NewTopic
 
@@ -118,6 +124,11 @@ class TopicAdmin:
                 if error.args[0].name() != "UNKNOWN_TOPIC_OR_PART":
                     raise
         return self._offsets(partitions, OffsetSpec.latest()) if partitions else {}  # type: ignore[no-untyped-call]
+
+    def stable_ends(self, partitions: Collection[PartitionKey]) -> dict[PartitionKey, int]:
+        """Return the end of each partition, or the start of its first open transaction."""
+        latest = OffsetSpec.latest()  # type: ignore[no-untyped-call]
+        return self._offsets(partitions, latest, IsolationLevel.READ_COMMITTED)
 
     def configs(self, topic: str, *, purpose: str) -> dict[str, str]:
         """Return a topic's settings, or none if they cannot be read. The warning of a denial names the purpose."""
@@ -250,9 +261,14 @@ class TopicAdmin:
             _logger.warning("The topic %s is hidden or missing: the user needs write on the topic.", topic)
         return True
 
-    def _offsets(self, partitions: Collection[PartitionKey], which: object) -> dict[PartitionKey, int]:
+    def _offsets(
+        self,
+        partitions: Collection[PartitionKey],
+        which: object,
+        isolation: IsolationLevel = IsolationLevel.READ_UNCOMMITTED,
+    ) -> dict[PartitionKey, int]:
         wanted = {TopicPartition(*partition): which for partition in partitions}
-        requests = self._connected().list_offsets(wanted, request_timeout=TIMEOUT_S)
+        requests = self._connected().list_offsets(wanted, isolation_level=isolation, request_timeout=TIMEOUT_S)
         try:
             return {(each.topic, each.partition): self._result(request).offset for each, request in requests.items()}
         except KafkaException:

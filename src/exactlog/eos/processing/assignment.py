@@ -11,7 +11,7 @@ from operator import attrgetter
 from time import monotonic
 from typing import Any, Final
 
-from confluent_kafka import TopicPartition
+from confluent_kafka import KafkaException, TopicPartition
 
 from exactlog.eos.blocks import retry_pause_s
 from exactlog.eos.consumer_state import PartitionKey
@@ -71,7 +71,7 @@ class Assignment:
     # --- receiving ----------------------------------------------------------------------------------------------------
 
     def poll(self, timeout_s: float, messages_max: int) -> Iterator[PendingRecord]:
-        """Add the records that have arrived to their partitions, and yield those that are not held.
+        """Add the records that have arrived to their partitions, and yield those that have no delay.
 
         Each poll takes one message, because `consume` can return records from both sides of a rebalance.
 
@@ -101,8 +101,7 @@ class Assignment:
                 partition.unhandled.append(pending)
                 if partition.is_held:
                     self.pause(partition)  # not earlier, because a pause discards the records that were fetched ahead
-                else:
-                    yield pending
+                yield pending
 
     def admit(self, partition: PartitionState, until_ms: float) -> list[PendingRecord]:
         """Make a delayed partition's first records ready if they were due by a time, and return them."""
@@ -138,11 +137,25 @@ class Assignment:
             partition.is_paused = False
             self._consumer.resume([TopicPartition(*partition.key)])
 
+    def resume_immediately(self, partition: PartitionState) -> None:
+        """Resume a partition that has had a record. Only a seek wakes librdkafka, which can idle for a second."""
+        self.resume(partition)
+        try:
+            self._consumer.seek(TopicPartition(*partition.key, partition.last_polled_offset + 1))
+        except KafkaException as error:
+            if error.args[0].name() not in {"_STATE", "_UNKNOWN_PARTITION"}:  # a rebalance has stopped its fetches
+                raise
+
+    def position(self, partition: PartitionState) -> int:
+        """Return the offset after the last polled record or marker. It is negative before the first one."""
+        return int(self._consumer.position([TopicPartition(*partition.key)])[0].offset)
+
     # --- handling -----------------------------------------------------------------------------------------------------
 
-    def ready(self) -> list[PendingRecord]:
+    def ready(self, among: Iterable[PartitionState] | None = None) -> list[PendingRecord]:
         """Return the unhandled records of the partitions that are not held, in the order in which they became ready."""
-        return sorted(chain.from_iterable(each.unhandled for each in self if not each.is_held), key=_RANK)
+        partitions = self if among is None else among
+        return sorted(chain.from_iterable(each.unhandled for each in partitions if not each.is_held), key=_RANK)
 
     def ready_by_partition(self) -> list[PendingRecord]:
         """Like `ready`, but keep each partition's records together, because a live fetch has only a few of each."""

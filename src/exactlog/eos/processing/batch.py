@@ -109,7 +109,8 @@ Handled: TypeAlias = tuple[Record, list[Output]]
 
 
 def input_bytes(record: Record) -> int:
-    return len(record) + _size_of([record.key()], headers_of(record))
+    headers = headers_of(record)
+    return len(record) + len(record.key() or b"") + (_size_of([], headers) if headers else 0)
 
 
 def memory_bytes(record: Record) -> int:

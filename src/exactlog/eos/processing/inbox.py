@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 from time import monotonic
+from typing import Protocol
 
 from exactlog.eos.processing.assignment import Assignment
 from exactlog.eos.processing.batch import BATCH_BYTES_MAX, Handled
@@ -10,25 +11,59 @@ from exactlog.eos.processing.partition import PendingRecord
 from exactlog.eos.processing.records import RecordList
 
 
+class Inbox(Protocol):
+    """Polls for a serial handler, and decides the order between the partitions."""
+
+    def poll(self, records_max: int) -> None:
+        """Poll at least once, and until a batch is ready or the consumer has no further record."""
+
+    def ready(self, count: int) -> list[PendingRecord]:
+        """Return the next records in order. They begin with the first unhandled record of their partition."""
+
+    def note_failure(self, seconds: float) -> None:
+        """Call this when a record is held for a retry, with the duration of the calls that ended in its failure."""
+
+    def hold_for_database(self, first: PendingRecord, reason: str) -> None:
+        """Hold the ready records, because the database is unavailable."""
+
+
+class FetchOrder:
+    """The `Inbox` that keeps the records in the order of their fetches."""
+
+    def __init__(self, assignment: Assignment, *, takes_lists: bool) -> None:
+        self._assignment = assignment
+        self._find_ready = assignment.ready_by_partition if takes_lists else assignment.ready
+
+    def poll(self, records_max: int) -> None:
+        assignment = self._assignment
+        for partition in assignment:
+            if not partition.is_held and not partition.retries:
+                assignment.resume(partition)
+        release_due(assignment)
+        ready = assignment.ready()
+        size_bytes = sum(len(each.record) for each in ready)
+        room = records_max - len(ready) if size_bytes < BATCH_BYTES_MAX else 0
+        for pending in assignment.poll(0 if ready else POLL_S, max(room, 1)):
+            size_bytes += len(pending.record)
+            if size_bytes >= BATCH_BYTES_MAX:
+                return
+
+    def ready(self, count: int) -> list[PendingRecord]:
+        return self._find_ready()[:count]
+
+    def note_failure(self, seconds: float) -> None:
+        """Do nothing, because a released record queues behind the ready ones."""
+
+    def hold_for_database(self, first: PendingRecord, reason: str) -> None:  # noqa: ARG002  each partition has a retry
+        for partition in self._assignment:
+            if partition.unhandled and not partition.is_held:
+                hold_for_retry(self._assignment, partition.unhandled[0], reason)
+
+
 def release_due(assignment: Assignment) -> None:
     for partition in assignment:
         if partition.is_held and any(monotonic() >= retry.due for retry in partition.retries.values()):
             assignment.release(partition)
-
-
-def poll_batch(assignment: Assignment, records_max: int) -> None:
-    """Poll at least once, and until a batch is ready or the consumer has no further record."""
-    for partition in assignment:
-        if not partition.is_held and not partition.retries:
-            assignment.resume(partition)
-    release_due(assignment)
-    ready = assignment.ready()
-    size_bytes = sum(len(each.record) for each in ready)
-    room = records_max - len(ready) if size_bytes < BATCH_BYTES_MAX else 0
-    for pending in assignment.poll(0 if ready else POLL_S, max(room, 1)):
-        size_bytes += len(pending.record)
-        if size_bytes >= BATCH_BYTES_MAX:
-            return
 
 
 def finish_first(assignment: Assignment, ready: Sequence[PendingRecord], handled: Sequence[Handled]) -> int:

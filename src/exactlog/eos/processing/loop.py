@@ -82,7 +82,7 @@ class ProcessingLoop:
         self._gate = DelayGate(run.job, admin, self._assignment)
         self._reporter = DelayReporter(run.job, admin)
         self._dispatcher = (
-            SerialDispatcher(run, self._assignment)
+            SerialDispatcher(run, admin, self._assignment)
             if run.pool is None
             else ConcurrentDispatcher(run, self._assignment, run.pool)
         )
@@ -222,6 +222,7 @@ class ProcessingLoop:
                 self._assignment.begin(key, delay_ms=delay_ms).is_held = True
             else:
                 partition = self._assignment.begin(key, start.unsent, delay_ms=delay_ms)
+                partition.start_offset = start.offset
                 partition.history = start.history
                 partition.unsaved = start.unsaved
         self._clients.unassigned.note_assignment({each.key[0] for each in self._assignment})

@@ -35,6 +35,13 @@ class ProcessorOptions:
     needs_tombstones: bool
 
     @property
+    def is_merged(self) -> bool:
+        """Whether the oldest record goes first. That would shrink lists to one record, and concurrent calls overlap."""
+        undelayed = {each for each in self.topics if self.delays.delay_ms(each) is None}
+        has_several = len(undelayed) > 1 or any(each.startswith("^") for each in undelayed)
+        return has_several and not self.takes_lists and self.concurrency == 1
+
+    @property
     def records_per_batch_max(self) -> int:
         """A list takes less time than its commit, so a batch handler's batch may have several full ones."""
         return self.batch_records_max * (_LISTS_PER_BATCH if self.takes_lists else 1)

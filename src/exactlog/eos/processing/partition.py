@@ -1,7 +1,7 @@
 """The state of one assigned partition.
 
-The consumer never seeks, and a record that it repeats is skipped. A partition's state therefore holds every record
-between the group's offset and the consumer's position once, in the order of their offsets:
+The consumer never changes its position, and a record that it repeats is skipped. A partition's state therefore holds
+every record between the group's offset and the consumer's position once, in the order of their offsets:
 
     group's offset                                                       consumer's position
           |  handled: has its output  |  unhandled  |  waiting: is delayed  |
@@ -32,6 +32,8 @@ class PendingRecord(Struct, eq=False):
             ready, and handled ones by the time at which they were handled.
         outputs: the output of its successful call, or its dead letter. It is None until then.
         rejections: how often a transaction with only this output was rejected.
+        time_ms: in a merge, the time at which it is placed.
+        bytes_before: in a merge, the partition's `polled_bytes` before this record.
     """
 
     record: Record
@@ -39,6 +41,8 @@ class PendingRecord(Struct, eq=False):
     rank: int = 0
     outputs: list[Output] | None = None
     rejections: int = 0
+    time_ms: int = 0
+    bytes_before: int = 0
 
 
 @dataclass
@@ -61,6 +65,7 @@ class PartitionState:
         history: the log at the last check. It is None if the partition could not be started, because its broker or
             the database was unavailable.
         unsaved: a position that the next transaction commits without a record: the start, or an end after markers.
+        start_offset: where the consumer started.
         last_polled_offset: the offset of the newest record that the consumer has delivered.
         end_offset: where the consumer last reached the end of the log.
         is_out_of_range: whether the log no longer has the consumer's position.
@@ -68,6 +73,10 @@ class PartitionState:
         is_paused: whether the consumer has stopped fetching it.
         calls: with concurrent calls, the order in which the unhandled records may start.
         last_turn: with concurrent calls, when it last started one, as a number that grows.
+        polled_bytes: in a merge, the memory of all records that were polled.
+        peak_ms: in a merge, the latest time among the last records.
+        stable_end: in a worker's merge, the offset up to which the log was readable at the last request.
+        silent_at: in a worker's merge, the offset at which the wait for its next record was given up.
     """
 
     key: PartitionKey
@@ -79,6 +88,7 @@ class PartitionState:
     retries: dict[PendingRecord, Retry] = field(default_factory=dict)
     history: PartitionHistory | None = None
     unsaved: ReadPosition | None = None
+    start_offset: int = 0
     last_polled_offset: int = -1
     end_offset: int | None = None
     is_out_of_range: bool = False
@@ -86,6 +96,10 @@ class PartitionState:
     is_paused: bool = False
     calls: CallOrder[PendingRecord] = field(default_factory=CallOrder)
     last_turn: int = 0
+    polled_bytes: int = 0
+    peak_ms: int = 0
+    stable_end: int | None = None
+    silent_at: int | None = None
 
     @property
     def has_pending(self) -> bool:
@@ -100,6 +114,10 @@ class PartitionState:
     def is_at_end(self) -> bool:
         """Whether it has started, has once reached a `stop_offset`, and has committed all that it may handle."""
         return self.history is not None and self.stop_offset is not None and not self.has_pending
+
+    def unhandled_bytes(self) -> int:
+        """Return the memory of the unhandled records in a merge."""
+        return self.polled_bytes - self.unhandled[0].bytes_before if self.unhandled else 0
 
     def join(self, joined: RecordList) -> int:
         """Make the first unhandled record stand for a list that begins with it, and return the list's length."""

@@ -53,7 +53,7 @@ class StartPoint(NamedTuple):
 
 
 class PositionTracker:
-    """The positions of one run."""
+    """The positions of one run. `is_broker_reachable` says whether any partition responded to the last check."""
 
     def __init__(
         self, job: ProcessorJob, admin: TopicAdmin, histories: HistoryFetcher, sql: "SqlProgress | None"
@@ -69,7 +69,7 @@ class PositionTracker:
         self._save_at = 0.0
         self._checked_at = monotonic()
         self._check_duration_s = 0.0
-        self._is_broker_reachable = True
+        self.is_broker_reachable = True
 
     def identify_cluster(self, consumer: Any) -> str:
         """Read the cluster's id, before the consumer subscribes.
@@ -131,7 +131,7 @@ class PositionTracker:
 
     def check_database_if_due(self) -> None:
         """Notice a member of the group that writes to another database. Raises `DatabaseOutageError`."""
-        if self._database_check is not None and self._is_broker_reachable:
+        if self._database_check is not None and self.is_broker_reachable:
             self._database_check.run_if_due(self._cluster_id)
 
     def _group_offsets(
@@ -180,7 +180,7 @@ class PositionTracker:
         assigned = {topic for topic, _ in started}
         others = [(topic, 0) for topic in self._job.topics if topic not in assigned and not topic.startswith("^")]
         is_reachable = self.check(assignment, [*started, *others] or list(self._reached)[-1:], wait="check")
-        self._is_broker_reachable = is_reachable
+        self.is_broker_reachable = is_reachable
         self._checked_at = monotonic()
         self._check_duration_s = self._checked_at - began if is_reachable else 0.0  # a restore may end an outage
 

@@ -3,10 +3,12 @@
 from time import monotonic
 
 from exactlog.eos.processing import inbox
+from exactlog.eos.processing.admin import TopicAdmin
 from exactlog.eos.processing.assignment import Assignment
 from exactlog.eos.processing.batch import BATCH_DURATION_S_MAX
 from exactlog.eos.processing.input_kinds import warn_of_library_topics
 from exactlog.eos.processing.interruptions import DatabaseOutageError
+from exactlog.eos.processing.order.oldest_first import OldestFirst
 from exactlog.eos.processing.partition import PendingRecord
 from exactlog.eos.processing.retries import give_up, retry_later
 from exactlog.eos.processing.run_state import RunState
@@ -15,42 +17,45 @@ from exactlog.eos.processing.run_state import RunState
 class SerialDispatcher:
     """Turns polled records into handled ones. With a database, a handled record's rows are already committed."""
 
-    def __init__(self, run: RunState, assignment: Assignment) -> None:
+    def __init__(self, run: RunState, admin: TopicAdmin, assignment: Assignment) -> None:
         self._run = run
         self._job = run.job
         self._options = run.job.options
         self._assignment = assignment
         self._records_max = run.job.options.batch_records_max  # of the next batch
+        self._inbox: inbox.Inbox = (
+            OldestFirst(run, admin, assignment)
+            if self._options.is_merged
+            else inbox.FetchOrder(assignment, takes_lists=self._options.takes_lists)
+        )
 
     def poll(self, _released: object) -> None:
-        inbox.poll_batch(self._assignment, self._records_max)
+        self._inbox.poll(self._records_max)
         warn_of_library_topics(self._run.sampler, self._assignment)
 
     def dispatch(self, *, is_after_abort: bool) -> bool:
         """Handle records until the batch is full or old, so a commit is always due. Raises `RecordFailedError`."""
         assignment = self._assignment
         deadline = 0.0 if is_after_abort else monotonic() + BATCH_DURATION_S_MAX
-        find_ready = assignment.ready_by_partition if self._options.takes_lists else assignment.ready
         offered_max = self._records_max
         total = assignment.handled_count()
         try:
-            while (ready := find_ready()) and not self._job.is_stopping:
+            while ready := self._inbox.ready(min(max(self._records_max - total, 1), offered_max)):
+                if self._job.is_stopping:
+                    break
                 self._run.positions.check_database_after_outage()
-                room = max(self._records_max - total, 1)
-                records = [each.record for each in ready[: min(room, offered_max)]]
-                handled, error, _ = self._run.calls.handle(records, deadline - monotonic())
+                began = monotonic()
+                handled, error, _ = self._run.calls.handle([each.record for each in ready], deadline - began)
                 count = inbox.finish_first(assignment, ready, handled)
                 total += count
                 if error is not None:
-                    self._handle_failure(ready[count], error)
+                    self._handle_failure(ready[count], error, monotonic() - began)
                     total += ready[count].outputs is not None  # it has become a letter
                     offered_max = self._options.batch_records_max  # each failure costs a pass over the offered records
                 if error is None or monotonic() >= deadline:
                     break
         except DatabaseOutageError as outage:
-            for partition in assignment:
-                if partition.unhandled and not partition.is_held:
-                    inbox.hold_for_retry(assignment, partition.unhandled[0], str(outage))
+            self._inbox.hold_for_database(next(each for each in ready if each.outputs is None), str(outage))
         # Each step passes over the polled records, so the next batch polls only about as many as it can handle.
         self._records_max = min(max(2 * total, self._options.batch_records_max), self._options.records_per_batch_max)
         return True
@@ -58,8 +63,9 @@ class SerialDispatcher:
     def wait_for_calls(self, _partitions: object, _meanwhile: object) -> None:
         """Return immediately, because no call runs outside `dispatch`."""
 
-    def _handle_failure(self, pending: PendingRecord, error: BaseException) -> None:
+    def _handle_failure(self, pending: PendingRecord, error: BaseException, seconds: float) -> None:
         if retry_later(self._job, self._assignment, pending, error):
             pending.partition.is_held = True
+            self._inbox.note_failure(seconds)
         else:
             self._assignment.finish(pending, give_up(self._run, pending.record, error))

@@ -10,7 +10,7 @@ Only the second proof holds after the first step of `retry_delays_s`, because re
 """
 
 from bisect import bisect
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from functools import cached_property
 from itertools import accumulate
 from math import inf
@@ -69,6 +69,10 @@ class DeadLetterIndex:
             self._retry_times_ms.append((delays.due_ms(original), delays.due_ms(message)))
         if is_refilled_retry or key in self._last_steps or offset in self._ranges.get(source, ()):
             self._last_steps[key] = step
+
+    def add_held(self, spans: Iterable[tuple[int, int]]) -> None:
+        """Make the timeouts that are due within a span follow its end, as they follow a retry."""
+        self._retry_times_ms += spans
 
     def has_one_for(self, record: Record) -> bool:
         """Return whether an input record or a retry has failed, and has moved on to a later step or a letter."""

@@ -35,6 +35,7 @@ from exactlog.eos.processing.interruptions import DatabaseOutageError, Positions
 from exactlog.eos.processing.job import ProcessorJob
 from exactlog.eos.processing.processor_format import GroupOffset, Progress
 from exactlog.eos.processing.refill.batches import ACCEPT_LOSS, RefillDispatcher
+from exactlog.eos.processing.refill.held_input import held_spans
 from exactlog.eos.processing.refill.letters import DeadLetterIndex
 from exactlog.eos.processing.refill.reader import RangeReader
 from exactlog.eos.processing.row_gaps import RowGap, gaps_between, group_offsets, is_input
@@ -166,6 +167,7 @@ class DatabaseRefill:
         starts = {each: self._start_of(each, gap, histories[each]) for each, gap in gaps.items()}
         ranges = {each: range(starts[each].offset, gap.end.offset) for each, gap in gaps.items()}
         letters = self._read_letters(ranges)
+        letters.add_held(held_spans(job, self._admin, ranges))
         # A backup can hold output that was unsent at its time. The group has committed that since, so it is dropped.
         # `sent` keeps its value. If another worker is already refilling, this save then leaves its rows as they are.
         # Otherwise that worker would find its positions changed, and the two would keep interrupting each other.
@@ -241,11 +243,8 @@ class DatabaseRefill:
             whole = {each: range(at.start_offset, at.end_offset) for each, at in histories.items() if each[0] == topic}
             with closing(RangeReader(job, whole, job.options.delays.due_ms)) as reader:
                 while any(whole.values()) and reader.unfinished and not job.is_stopping:
-                    reader.poll()
-                    for pending in reader.assignment.ready():
-                        letters.add(pending.record)
-                        reader.assignment.finish(pending, [])
-                    reader.take_finished()
+                    for record in reader.read():
+                        letters.add(record)
         return letters
 
     def _letter_topics(self, ranges: Mapping[PartitionKey, range]) -> set[str]:

@@ -4,14 +4,10 @@ The last offset of a range may hold a marker, which a consumer never returns. So
 end-of-partition event has an offset at or past its end. An earlier event only means that the consumer has reached an
 open transaction, and committed records can follow that.
 
-The log does not record how the first run interleaved the partitions, and fetches would let small records overtake large
-ones. So the partitions are merged by timestamp. A record is ready only when every other partition has shown a later
-record, or its end. The records that wait for this have a limit, of which each partition gets an equal share.
+The log does not record how the first run interleaved the partitions, so they are merged by timestamp.
 """
 
 from collections.abc import Callable, Mapping
-from heapq import merge
-from itertools import islice
 from typing import Any, Final
 
 from confluent_kafka import KafkaException, TopicPartition
@@ -19,13 +15,12 @@ from confluent_kafka import KafkaException, TopicPartition
 from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.processing import inbox
 from exactlog.eos.processing.assignment import Assignment
-from exactlog.eos.processing.batch import BATCH_BYTES_MAX, memory_bytes
 from exactlog.eos.processing.clients import POLL_S, new_consumer
 from exactlog.eos.processing.job import ProcessorJob
-from exactlog.eos.processing.partition import PartitionState, PendingRecord
-from exactlog.eos.processing.records import Record, partition_of, records_of
+from exactlog.eos.processing.merge import TimeMerge, oldest
+from exactlog.eos.processing.partition import PendingRecord
+from exactlog.eos.processing.records import Record, partition_of
 
-_WAITING_BYTES_MAX: Final = 64 * 2**20
 _FETCH_WAIT_MS: Final = 20
 """A fetch that waits at the end of one partition delays the next fetch of a resumed one."""
 
@@ -45,7 +40,6 @@ class RangeReader:
         self, job: ProcessorJob, ranges: Mapping[PartitionKey, range], time_ms: Callable[[Record], int]
     ) -> None:
         self._ranges = ranges
-        self._time_ms = time_ms
         self._certificates = job.certificates
         settings = job.certificates.watching(job.options.settings.consumer) | {"fetch.wait.max.ms": _FETCH_WAIT_MS}
         self._consumer = new_consumer(job, {k: v for k, v in settings.items() if k != "group.instance.id"})
@@ -54,9 +48,8 @@ class RangeReader:
         self.unfinished = set(ranges)
         self._records_max = job.options.batch_records_max
         self.retries = job.options.retries + len(job.options.delays.steps_ms)
-        self._share_bytes = _WAITING_BYTES_MAX // max(len(ranges), 1)
-        self._waiting_bytes = dict.fromkeys(ranges, 0)
         self.assignment = Assignment(self._consumer, job.waits, self._handle_event)
+        self._merge = TimeMerge(self.assignment, job.options.delays, time_ms)
         for key in ranges:
             self.assignment.begin(key)
 
@@ -65,18 +58,16 @@ class RangeReader:
 
         Finish the ready records before the next call.
         """
-        assignment, waiting_bytes = self.assignment, self._waiting_bytes
+        assignment = self.assignment
         offsets, fully_read = {each: each.last_polled_offset for each in assignment}, self._fully_read.copy()
         for partition in assignment:
-            self._make_room(partition)
+            partition.handled.clear()
+            if partition.key in self._fully_read:
+                assignment.pause(partition)
+            else:
+                self._merge.make_room(partition)
         inbox.release_due(assignment)
-        polled_bytes = 0
-        for pending in assignment.poll(POLL_S, self._records_max):
-            size_bytes = memory_bytes(pending.record)
-            waiting_bytes[pending.partition.key] += size_bytes
-            polled_bytes += size_bytes
-            if polled_bytes >= BATCH_BYTES_MAX or waiting_bytes[pending.partition.key] > self._share_bytes:
-                break
+        self._merge.poll(POLL_S, self._records_max)
         self._certificates.check()
         for partition in assignment:
             while partition.unhandled and self._is_at_end(partition.unhandled[-1].record):
@@ -90,21 +81,20 @@ class RangeReader:
 
         The other partitions also wait for a failed record, until it has used its retries. It may then need their rows.
         """
-        queues = []
-        for partition in self.assignment:
-            if partition.is_held:
-                if any(retry.delays <= self.retries for retry in partition.retries.values()):
-                    return []
-            elif partition.unhandled:
-                queues.append(partition.unhandled)
-            elif partition.key not in self._fully_read:
-                return []
-        ready = []
-        for pending in islice(merge(*queues, key=lambda each: self._time_ms(each.record)), self._records_max):
-            ready.append(pending)
-            if pending is pending.partition.unhandled[-1] and pending.partition.key not in self._fully_read:
-                break
-        return ready
+        held = (each for each in self.assignment if each.is_held)
+        if any(retry.delays <= self.retries for each in held for retry in each.retries.values()):
+            return []
+        free = [each for each in self.assignment if not each.is_held]
+        return oldest(free, [each for each in free if each.key not in self._fully_read], self._records_max)
+
+    def read(self) -> list[Record]:
+        """Poll, and take all records that were read, without merging them."""
+        self.poll()
+        ready = self.assignment.ready()
+        for pending in ready:
+            self.assignment.finish(pending, [])
+        self.take_finished()
+        return [each.record for each in ready]
 
     def take_finished(self) -> set[PartitionKey]:
         """Return the partitions whose last record has been handled since the previous call."""
@@ -117,20 +107,6 @@ class RangeReader:
         for partition in list(self.assignment):
             self.assignment.end(partition)
         self._consumer.close()
-
-    def _make_room(self, partition: PartitionState) -> None:
-        """Drop the handled records, and pause a partition above its share until half of that is free."""
-        key = partition.key
-        handled = (record for each in partition.handled for record in records_of(each.record))
-        left_bytes = self._waiting_bytes[key] - sum(map(memory_bytes, handled))
-        self._waiting_bytes[key] = max(left_bytes, 0)  # a record that arrived during a hold was never added
-        partition.handled.clear()
-        if key in self._fully_read or left_bytes > self._share_bytes:
-            self.assignment.pause(partition)
-        elif partition.is_paused and not partition.retries and 2 * left_bytes <= self._share_bytes:
-            self.assignment.resume(partition)
-            # The position stays the same. Only a seek wakes librdkafka, which would otherwise idle for up to a second.
-            self._consumer.seek(TopicPartition(*key, partition.last_polled_offset + 1))
 
     def _handle_event(self, event: Any) -> None:  # noqa: ANN401  a Message
         if event.error().name() != "_PARTITION_EOF":

@@ -1,0 +1,1 @@
+"""The order in which a processor with several topics handles its records."""
