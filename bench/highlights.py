@@ -25,8 +25,8 @@ HEADLINES: Final = {
         "Batched writes of 1 KiB records by one Go client, without transactions, compiled broker", _KAFKA
     ),
     "processor": Caption(
-        "Orders billed by `Processor`, 1,000 in each transaction, compiled broker",
-        f"A hand-written Python loop with the same transactions, {_SAME_BROKER}",
+        "Orders billed by `Processor`, up to 10,000 in each transaction, compiled broker",
+        f"A hand-written Python loop with 10,000 in each, {_SAME_BROKER}",
     ),
     "processor-batch-copy-quix": Caption(
         "Orders billed into PostgreSQL by a batch handler, compiled broker", "Quix Streams, which can repeat them"

@@ -16,6 +16,7 @@ from bench.programs.sql_processor_worker import connect
 from exactlog.eos import Processor
 
 _TABLE: Final = "CREATE TABLE invoices (id BIGINT PRIMARY KEY, customer TEXT, cents BIGINT)"
+_UNNEST: Final = "INSERT INTO invoices SELECT * FROM unnest(%b::bigint[], %b::text[], %b::bigint[])"
 _COMMIT_RECORDS: Final = 10 * BATCH_RECORDS
 """The most orders that a batch handler commits together. The peers get the same limit."""
 
@@ -50,6 +51,8 @@ class Billing:
             with db.cursor().copy("COPY invoices FROM STDIN") as copy:
                 for invoice in invoices:
                     copy.write_row(tuple(invoice.values()))
+        elif form == "unnest":
+            db.execute(_UNNEST, [[invoice[column] for invoice in invoices] for column in ("id", "customer", "cents")])
         elif self.url:
             db.cursor().executemany(self._insert, [tuple(invoice.values()) for invoice in invoices])
         for order, invoice in zip(orders, invoices, strict=True):

@@ -4,7 +4,8 @@ import json
 import re
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -24,7 +25,7 @@ def invoice(order: bytes) -> str:
 
 
 def with_processor(kafka: dict[str, Any], source: str, target: str, count: int, *, tracing: bool = False) -> float:
-    """Return the time from the first record of the second batch to the last record, as `by_hand` does."""
+    """Return the time from the order after the first `BATCH_RECORDS` to the last one, as `by_hand` does."""
     times = []
     timed_offsets = {BATCH_RECORDS, count - 1}
 
@@ -33,8 +34,7 @@ def with_processor(kafka: dict[str, Any], source: str, target: str, count: int, 
         if order.offset() in timed_offsets:
             times.append(time.perf_counter())
 
-    options: dict[str, Any] = {"batch_records_max": BATCH_RECORDS, "tracing": tracing}
-    Processor(kafka, group=target, topics=[source], handle=bill, **options).run(follow=False)
+    Processor(kafka, group=target, topics=[source], handle=bill, tracing=tracing).run(follow=False)
     return times[-1] - times[0]
 
 
@@ -59,7 +59,7 @@ def with_tracing(kafka: dict[str, Any], source: str, target: str, count: int) ->
     return seconds
 
 
-def by_hand(kafka: dict[str, Any], source: str, target: str, count: int) -> float:
+def by_hand(kafka: dict[str, Any], source: str, target: str, count: int, *, commit_records: int) -> float:
     times: list[float] = []
     timed_offsets = {BATCH_RECORDS, count - 1}
     producer = Producer({**kafka, "transactional.id": target})
@@ -68,8 +68,9 @@ def by_hand(kafka: dict[str, Any], source: str, target: str, count: int) -> floa
         {**kafka, "group.id": target, "auto.offset.reset": "earliest", "enable.auto.commit": False}
     )
     consumer.subscribe([source])
-    while len(times) < len(timed_offsets):
-        orders = consumer.consume(BATCH_RECORDS, TIMEOUT_S)
+    while count:
+        orders = consumer.consume(min(commit_records, count), TIMEOUT_S)
+        count -= len(orders)
         producer.begin_transaction()
         for order in orders:
             if order.error():
@@ -86,7 +87,10 @@ def by_hand(kafka: dict[str, Any], source: str, target: str, count: int) -> floa
 
 def main() -> None:
     loop, address, source, target, count = sys.argv[1:]
-    copy = {"processor": with_processor, "traced": with_tracing, "by-hand": by_hand}[loop]
+    if loop.isdigit():
+        copy: Callable[..., float] = partial(by_hand, commit_records=int(loop))
+    else:
+        copy = with_tracing if loop == "traced" else with_processor
     seconds = copy({"bootstrap.servers": address, **SETTINGS}, source, target, int(count))
     report(int(count), seconds, record_us=seconds * 1e6 / (int(count) - BATCH_RECORDS))
 

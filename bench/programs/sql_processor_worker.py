@@ -60,7 +60,7 @@ def at_least_once(kafka: dict[str, Any], source: str, billing: Billing, db: Any)
     consumer.subscribe([source])
     while not billing.is_done():
         deadline = time.monotonic() + BATCH_DURATION_S_MAX
-        for _ in range(BATCH_RECORDS):
+        for _ in range(10 * BATCH_RECORDS):
             order = consumer.poll(TIMEOUT_S)
             if order.error():
                 raise KafkaException(order.error())

@@ -1,10 +1,11 @@
-"""`Processor` against a hand-written loop, its memory with a larger backlog, and the slowest case of a fault sweep."""
+"""`Processor` against a hand-written loop, its latency, order and memory, and the slowest case of a fault sweep."""
 
 import json
 import os
 import re
 import subprocess
 import sys
+import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import cache
 from pathlib import Path
@@ -94,6 +95,36 @@ def _copying(
     return prepare
 
 
+def _live(side: str) -> Side:
+    def prepare(session: Session) -> Run:
+        address = shared_broker(session).address
+        count = session.size(60, quick=5)
+        return lambda _: run_worker(["bench.programs.live_worker", side], address, create_topic(address), count)
+
+    return prepare
+
+
+@cache
+def _merging(topics: int, partitions: int) -> Side:
+    """Spread a backlog over this many topics and partitions in all, so that their records alternate in time."""
+
+    def prepare(session: Session) -> Run:
+        address = shared_broker(session).address
+        count = session.size(1_000_000, quick=3_000)
+        names = [create_topic(address, partitions=partitions // topics) for _ in range(topics)]
+        producer = Producer(client_settings(address) | {"queue.buffering.max.messages": 0})
+        start_ms = int(time.time() * 1000) - count
+        for number in range(count):
+            partition, topic = divmod(number % partitions, topics)
+            producer.produce(names[topic], _ORDER, partition=partition, timestamp=start_ms + number)
+            producer.poll(0)
+        if producer.flush(TIMEOUT_S):
+            raise MeasurementError("the backlog was not delivered")
+        return lambda _: json.loads(_python("bench.programs.merge_worker", address, str(count), *names))
+
+    return prepare
+
+
 def _slowest_case(session: Session) -> Run:
     cases = "freeze-EndTxn" if session.options.is_quick else "billed_once"
 
@@ -122,14 +153,42 @@ def _python(module: str, *arguments: str, packages: Path | None = None) -> str:
 _PROCESSOR: Final = _copying("processor")
 _WITH_SQLITE: Final = _copying("processor", database=new_sqlite)
 _WITH_SQLITE_TENFOLD: Final = _copying("processor", times=10, database=new_sqlite)
+_LONG_PROCESSOR: Final = _copying("processor", times=5)
 ROWS: Final = (
+    *(
+        Row(
+            name,
+            "Bill JSON orders with Processor, up to 10,000 in a transaction",
+            "records/s",
+            _LONG_PROCESSOR,
+            _copying(str(records), times=5),
+            f"A hand-written loop with {records:,} in a transaction",
+        )
+        for name, records in [("processor", 10_000), ("processor-short-transactions", 1_000)]
+    ),
     Row(
-        "processor",
-        "Bill JSON orders with Processor, 1,000 in a transaction",
-        "records/s",
-        _PROCESSOR,
-        _copying("by-hand"),
+        "processor-latency",
+        "Median time from a single order to its committed invoice, with Processor",
+        "ms",
+        _live("processor"),
+        _live("by-hand"),
         "A hand-written loop",
+    ),
+    *(
+        Row(
+            f"processor-merge-{partitions}-{name}",
+            f"{work} of Processor with an empty handler, behind two topics with {partitions} partitions in all",
+            unit,
+            _merging(2, partitions),
+            _merging(1, partitions),
+            "One topic, which is not merged",
+            figures=(figure, figure),
+        )
+        for partitions, name, work, unit, figure in [
+            (2, "time", "Time for a record", "µs", "record_us"),
+            (48, "time", "Time for a record", "µs", "record_us"),
+            (48, "memory", "Peak memory", "MB", "peak_mb"),
+        ]
     ),
     Row(
         "processor-tracing",

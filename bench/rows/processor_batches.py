@@ -99,6 +99,7 @@ ROWS: Final = (
             ("copy", "COPY", "loop", _billing("by-hand-copy"), _LOOP),
             ("copy", "COPY", "handle", _billing("handle", orders=20_000), _HANDLE),
             ("copy", "COPY", "quix", _billing("quix"), _QUIX),
+            ("unnest", "`unnest`", "quix", _billing("quix"), _QUIX),
             ("executemany", "`executemany`", "quix", _billing("quix"), _QUIX),
             ("executemany", "`executemany`", "loop", _billing("by-hand-executemany"), _LOOP),
         ]
