@@ -8,7 +8,8 @@ from exactlog.eos.processing.batch import ProcessorTransaction
 from exactlog.eos.processing.delay_rules import Delays
 from exactlog.eos.processing.settings import ClientSettings
 
-_LISTS_PER_BATCH: Final = 10
+BATCH_RECORDS_DEFAULT: Final = 1_000
+_GROWTH_MAX: Final = 10
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -27,6 +28,7 @@ class ProcessorOptions:
     retries: int
     delays: Delays
     batch_records_max: int
+    may_grow: bool
     wait_on: tuple[type[BaseException], ...]
     database: object
     concurrency: int
@@ -43,5 +45,5 @@ class ProcessorOptions:
 
     @property
     def records_per_batch_max(self) -> int:
-        """A list takes less time than its commit, so a batch handler's batch may have several full ones."""
-        return self.batch_records_max * (_LISTS_PER_BATCH if self.takes_lists else 1)
+        """A list or a thousand quick calls take less time than their commit, so such a batch may grow."""
+        return self.batch_records_max * (_GROWTH_MAX if self.may_grow else 1)
