@@ -16,6 +16,7 @@ Dropping the state loses nothing, because the next owner starts at the group's o
 waits for the partition's running calls, so that a repeated call cannot overlap the first one.
 """
 
+import logging
 import sys
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
@@ -45,6 +46,8 @@ from exactlog.eos.processing.records import partition_of
 from exactlog.eos.processing.run_state import RunState
 from exactlog.eos.processing.serial_dispatch import SerialDispatcher
 from exactlog.eos.processing.settings import needs_full_name
+
+_logger = logging.getLogger("exactlog.eos")
 
 # ruff: noqa: ANN401  a Message's accessors are typed as optional
 
@@ -222,6 +225,7 @@ class ProcessingLoop:
                 self._assignment.begin(key, delay_ms=delay_ms).is_held = True
             else:
                 partition = self._assignment.begin(key, start.unsent, delay_ms=delay_ms)
+                _logger.info("Group %s starts %s-%d at offset %d.", self._job.options.group, *key, start.offset)
                 partition.start_offset = start.offset
                 partition.history = start.history
                 partition.unsaved = start.unsaved

@@ -22,7 +22,9 @@ class SerialDispatcher:
         self._job = run.job
         self._options = run.job.options
         self._assignment = assignment
-        self._records_max = run.job.options.batch_records_max  # of the next batch
+        # A crash loses its whole batch. If the first ones are small, each restart gets closer to a fatal record.
+        self._records_floor = self._options.batch_records_max if self._options.takes_lists else 1
+        self._records_max = self._records_floor  # of the next batch
         self._inbox: inbox.Inbox = (
             OldestFirst(run, admin, assignment)
             if self._options.is_merged
@@ -57,7 +59,9 @@ class SerialDispatcher:
         except DatabaseOutageError as outage:
             self._inbox.hold_for_database(next(each for each in ready if each.outputs is None), str(outage))
         # Each step passes over the polled records, so the next batch polls only about as many as it can handle.
-        self._records_max = min(max(2 * total, self._options.batch_records_max), self._options.records_per_batch_max)
+        if total:
+            self._records_floor = min(2 * self._records_floor, self._options.batch_records_max)
+        self._records_max = min(max(2 * total, self._records_floor), self._options.records_per_batch_max)
         return True
 
     def wait_for_calls(self, _partitions: object, _meanwhile: object) -> None:
