@@ -183,8 +183,18 @@ class ClientPair:
         if self.membership.restart_reason is not None:
             raise RestartNeededError(self.membership.restart_reason)
 
-    def commit(self, outputs: Sequence[Output], offsets: list[TopicPartition], *, is_trial: bool = False) -> None:
-        """Commit a batch's output and offsets, or abort them in a trial. Raises `AbortedError` or `KafkaException`."""
+    def commit(
+        self,
+        outputs: Sequence[Output],
+        offsets: list[TopicPartition],
+        *,
+        is_trial: bool = False,
+        check: Callable[[], None] = lambda: None,
+    ) -> None:
+        """Commit a batch's output and offsets, or abort them in a trial. Raises `AbortedError` or `KafkaException`.
+
+        An error of `check`, which is called just before the commit, must end these clients, whose `close` aborts.
+        """
         membership = self.membership.for_commit()
         if membership is None:
             raise AbortedError("the consumer was removed from its group, or has yet to serve a rebalance")
@@ -213,6 +223,7 @@ class ClientPair:
             if not is_flushed:
                 raise AbortedError("the broker has not responded to the output")
             return
+        check()
         if not self.membership.has_kept_partitions():
             self._abort(self._timeout_s)
             raise AbortedError("the consumer has yet to serve a rebalance, which may have moved a partition")

@@ -17,6 +17,7 @@ That is impossible once their rows are committed.
 
 import logging
 from contextlib import suppress
+from functools import partial
 from time import monotonic
 
 from exactlog.eos.errors import FatalError
@@ -24,7 +25,7 @@ from exactlog.eos.processing import failures
 from exactlog.eos.processing.assignment import Assignment
 from exactlog.eos.processing.batch import DeadLetterOutput, Output, output_bytes
 from exactlog.eos.processing.clients import ClientPair
-from exactlog.eos.processing.interruptions import AbortedError, OutputRejectedError
+from exactlog.eos.processing.interruptions import AbortedError, OutputRejectedError, RestartNeededError
 from exactlog.eos.processing.partition import PendingRecord
 from exactlog.eos.processing.records import RecordList, count_records
 from exactlog.eos.processing.retries import give_up
@@ -79,10 +80,11 @@ class BatchCommitter:
         metrics = self._job.metrics
         began = monotonic()
         try:
-            self._clients.commit(outputs, self._positions.as_offsets(positions))
+            check = partial(self._positions.finish_check, self._assignment)
+            self._clients.commit(outputs, self._positions.as_offsets(positions), check=check)
         except Exception as error:
             elapsed_s = monotonic() - began
-            is_aborted = isinstance(error, AbortedError | FatalError)  # the clients raise both only after an abort
+            is_aborted = isinstance(error, AbortedError | FatalError | RestartNeededError)  # none follows a commit
             (metrics.aborted if is_aborted else metrics.unknown).observe(elapsed_s)
             if outputs and elapsed_s >= timeout_ms / 1000:
                 self._count_timeout(part, timeout_ms, error)

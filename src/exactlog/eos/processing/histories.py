@@ -7,8 +7,9 @@ confluent-kafka supports, such as Kerberos, a history has only the topic's id an
 import asyncio
 import logging
 import re
-from collections.abc import Collection, Mapping
-from concurrent.futures import wait
+from collections.abc import Callable, Collection, Mapping
+from concurrent.futures import Future, wait
+from functools import partial
 from typing import Any, TypeAlias
 
 from confluent_kafka import KafkaException
@@ -43,8 +44,15 @@ class HistoryFetcher:
 
     def fetch(self, partitions: Collection[PartitionKey]) -> _Results:
         """Return each partition's history, or the reason why it is unavailable. A stop ends the wait."""
-        if self._has_login:
-            request = self._loop.submit(self._describe(list(partitions)))
+        return self.begin(partitions)()
+
+    def begin(self, partitions: Collection[PartitionKey]) -> Callable[[], _Results]:
+        """Send the requests of `fetch`, and return a function that waits for its result."""
+        request = self._loop.submit(self._describe(list(partitions))) if self._has_login else None
+        return partial(self._wait, partitions, request)
+
+    def _wait(self, partitions: Collection[PartitionKey], request: Future[_Results] | None) -> _Results:
+        if request is not None:
             while not wait([request], POLL_S).done:
                 if self._job.is_stopping:
                     request.cancel()

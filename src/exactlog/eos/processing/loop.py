@@ -111,11 +111,13 @@ class ProcessingLoop:
                     self._sql.progress.clean(is_forced=True)
         finally:
             self._state = LoopState.CLOSED
+            self._positions.abandon_check()
             self._positions.discard(self._assignment)
             if self._run.pool is not None and not isinstance(sys.exception(), KeyboardInterrupt):
                 self._run.pool.discard_results()
 
     def _step(self) -> None:
+        self._positions.finish_check(self._assignment)  # if the last step had nothing to commit
         self._clients.serve_callbacks()
         self._reporter.step()
         self._dispatcher.poll(self._gate.release())
@@ -300,7 +302,7 @@ class ProcessingLoop:
         if self._positions.is_check_due(assignment, is_idle=is_idle):
             self._positions.check_all(assignment)
         elif self._was_idle and not is_idle:  # librdkafka keeps its offset in a topic that was recreated meanwhile
-            self._positions.check(assignment, {each.partition.key for each in assignment.ready()})
+            self._positions.begin_check(assignment, {each.partition.key for each in assignment.ready()})
         self._was_idle = is_idle
         if (unstarted := self._unstarted()) and monotonic() >= self._start_retry_at and self._find_starts(unstarted):
             self._restart("a partition or the database is available again")

@@ -8,9 +8,9 @@ A restore also rolls the group's offsets back, so that they fit the restored log
 it had come further. That is why the positions that were reached outlast both an assignment and the clients.
 """
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from time import monotonic, sleep
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 from confluent_kafka import KafkaException, TopicPartition
 
@@ -42,6 +42,8 @@ _OFFSETS_WAIT_S: Final = 30.0
 _SAVE_DELAY_S: Final = 1.0
 _CHECK_TIME_SHARE_MAX: Final = 0.1
 
+_Fetched: TypeAlias = Mapping[PartitionKey, PartitionHistory | str]
+
 
 class StartPoint(NamedTuple):
     """Where an assigned partition starts. `unsent` is stored output, and `unsaved` a start that the group lacks."""
@@ -66,6 +68,7 @@ class PositionTracker:
         self._database_check = None if sql is None else DatabaseCheck(job, admin, sql)
         self._cluster_id = ""
         self._reached: dict[PartitionKey, ReadPosition] = {}  # also of revoked partitions
+        self._begun_check: Callable[[], _Fetched] | None = None
         self._save_at = 0.0
         self._checked_at = monotonic()
         self._check_duration_s = 0.0
@@ -184,12 +187,30 @@ class PositionTracker:
         self._checked_at = monotonic()
         self._check_duration_s = self._checked_at - began if is_reachable else 0.0  # a restore may end an outage
 
+    def begin_check(self, assignment: Assignment, partitions: Collection[PartitionKey]) -> None:
+        """Start a `check` that `finish_check` must end before the next commit or poll. Rows would commit earlier."""
+        if self._sql is not None or not partitions:
+            self.check(assignment, partitions)
+        else:
+            self._begun_check = self._source.begin(partitions)
+
+    def finish_check(self, assignment: Assignment) -> None:
+        begun, self._begun_check = self._begun_check, None
+        if begun is not None:
+            self._compare(assignment, self._available(begun(), wait=""))
+
+    def abandon_check(self) -> None:
+        """Drop a check whose loop has ended. The next assignment makes its own."""
+        self._begun_check = None
+
     def check(self, assignment: Assignment, partitions: Collection[PartitionKey], *, wait: str = "") -> bool:
         """Check that no log was recreated, restored or has lost a tombstone. Return whether any was available.
 
         The consumer itself reports deleted records.
         """
-        histories = self._fetch(partitions, wait=wait)
+        return self._compare(assignment, self._fetch(partitions, wait=wait))
+
+    def _compare(self, assignment: Assignment, histories: Mapping[PartitionKey, PartitionHistory]) -> bool:
         for key, history in histories.items():
             partition = assignment.partitions.get(key)
             if partition is None or partition.history is None:
@@ -207,8 +228,10 @@ class PositionTracker:
         return bool(histories)
 
     def _fetch(self, partitions: Collection[PartitionKey], *, wait: str) -> dict[PartitionKey, PartitionHistory]:
+        return self._available(self._source.fetch(partitions) if partitions else {}, wait=wait)
+
+    def _available(self, results: _Fetched, *, wait: str) -> dict[PartitionKey, PartitionHistory]:
         """Return the available histories. With a `wait`, the status reports an unavailable one under that key."""
-        results = self._source.fetch(partitions) if partitions else {}
         failures = [
             f"{topic}-{index}: {result}" for (topic, index), result in results.items() if isinstance(result, str)
         ]
