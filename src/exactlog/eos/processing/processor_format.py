@@ -5,12 +5,14 @@ See docs/formats/processor_format.md.
 
 import re
 import zlib
-from typing import Any, Final, NamedTuple, TypeAlias
+from collections.abc import Mapping
+from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 
 import msgspec
 
 from exactlog.core.log.positions import ORIGIN_PATTERN, ReadPosition, parse_origin, print_origin
 from exactlog.core.model.errors import DecodeError
+from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.processing.batch import Output
 from exactlog.type_preparation import prepared
 
@@ -128,11 +130,34 @@ def encode_letter_topic(topic: LetterTopic) -> str:
 
 def decode_letter_topic(text: str) -> LetterTopic:
     """Decode a row's value. Raises `DecodeError`."""
-    subject = "the processor's dead-letter topic in the database"
+    row = _decode_row(text, _LetterRow, "the processor's dead-letter topic in the database")
+    return LetterTopic(row.topic, row.topic_id)
+
+
+class _FirstPositionsRow(msgspec.Struct):
+    version: int
+    positions: list[tuple[str, int, ReadPosition]]
+
+
+def encode_first_positions(positions: Mapping[PartitionKey, ReadPosition]) -> str:
+    row = _FirstPositionsRow(_VERSION, [(*each, positions[each]) for each in sorted(positions)])
+    return msgspec.json.encode(row).decode()
+
+
+def decode_first_positions(text: str) -> dict[PartitionKey, ReadPosition]:
+    """Decode the row that says where a group's retries and letters begin. Raises `DecodeError`."""
+    row = _decode_row(text, _FirstPositionsRow, "the start of the processor's retries in the database")
+    return {(topic, index): position for topic, index, position in row.positions}
+
+
+_SmallRow = TypeVar("_SmallRow", _LetterRow, _FirstPositionsRow)
+
+
+def _decode_row(text: str, layout: type[_SmallRow], subject: str) -> _SmallRow:
     try:
-        row = msgspec.json.decode(text, type=prepared(_LetterRow))
+        row = msgspec.json.decode(text, type=prepared(layout))
     except msgspec.DecodeError as error:
         raise DecodeError(f"{subject} is malformed: {error}", hint=_UPGRADE) from error
     if row.version != _VERSION:
         raise DecodeError(f"{subject} has version {row.version}", hint=_UPGRADE)
-    return LetterTopic(row.topic, row.topic_id)
+    return row

@@ -19,6 +19,7 @@ from exactlog.eos.processing.backlog import InitialBacklog
 from exactlog.eos.processing.call_pool import CallPool
 from exactlog.eos.processing.calls import HandlerCaller
 from exactlog.eos.processing.clients import ClientPair
+from exactlog.eos.processing.delays.earlier_retries import skip_earlier_retries
 from exactlog.eos.processing.delays.retry_topics import prepare_retry_topics
 from exactlog.eos.processing.event_loops import SubmitCoroutine
 from exactlog.eos.processing.histories import HistoryFetcher
@@ -86,6 +87,8 @@ def _run_loops(state: RunState, admin: TopicAdmin, refill: DatabaseRefill | None
                 cluster_id = state.positions.identify_cluster(clients.consumer)
                 if refill is not None:
                     refill.run(cluster_id)
+                with closing(admin):
+                    skip_earlier_retries(job, admin, None if state.sql is None else state.sql.progress, cluster_id)
                 ProcessingLoop(state, clients, admin).run()
             except RestartNeededError as request:
                 _log_restart(job, str(request))

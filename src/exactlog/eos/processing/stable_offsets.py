@@ -5,6 +5,7 @@ from typing import Final
 
 from confluent_kafka import Consumer, KafkaException, TopicPartition
 
+from exactlog.core.group.limits import is_processor_group
 from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.processing.processor_format import GroupOffset, decode_metadata
 
@@ -41,6 +42,11 @@ def decode_offsets(offsets: Iterable[TopicPartition], *, cluster_id: str) -> dic
         for each in offsets
         if each.offset >= 0
     }
+
+
+def has_processor_offset(offsets: Iterable[TopicPartition]) -> bool:
+    """Return whether a processor has committed one of the offsets, even if a tool has moved it since."""
+    return is_processor_group(map(_metadata_of, offsets))
 
 
 def _metadata_of(offset: TopicPartition) -> str | None:

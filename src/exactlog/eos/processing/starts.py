@@ -112,6 +112,8 @@ class StartResolver:
 
     def _checked(self, position: ReadPosition | None) -> ReadPosition:
         history = self._history
+        if position is None and history.complete_from and self._options.delays.step_of(self._topic):
+            position = ReadPosition(0)  # a group that starts again has an offset here, so the deleted retries waited
         if position is None:
             _logger.info(
                 "Group %s has no offset in %s, and starts at its oldest record, offset %d.",

@@ -166,7 +166,7 @@ class DatabaseRefill:
         histories = self._fetch(gaps)
         starts = {each: self._start_of(each, gap, histories[each]) for each, gap in gaps.items()}
         ranges = {each: range(starts[each].offset, gap.end.offset) for each, gap in gaps.items()}
-        letters = self._read_letters(ranges)
+        letters = self._read_letters(ranges, stored)
         letters.add_held(held_spans(job, self._admin, ranges))
         # A backup can hold output that was unsent at its time. The group has committed that since, so it is dropped.
         # `sent` keeps its value. If another worker is already refilling, this save then leaves its rows as they are.
@@ -198,7 +198,7 @@ class DatabaseRefill:
 
     def _start_of(self, partition: PartitionKey, gap: RowGap, history: PartitionHistory) -> ReadPosition:
         """Return the position from which to refill. An accepted loss moves it, at most to the end of the gap."""
-        start = gap.start or history.begin(0)
+        start = gap.start or self._first_position(partition, history)
         hint = f"Restore a newer backup. To continue without the rows of those records, {ACCEPT_LOSS}."
         if change := check_continuity(start, history) or check_continuity(gap.end, history):
             report_loss(self._job, partition, f"a refill cannot read the missing records: {change.reason}", hint)
@@ -210,6 +210,20 @@ class DatabaseRefill:
         if max(start.offset, history.start_offset) >= gap.end.offset:
             return gap.end
         return start if start.offset >= history.start_offset else history.advance(start, history.start_offset)
+
+    def _first_position(self, partition: PartitionKey, history: PartitionHistory) -> ReadPosition:
+        """Return where the group's records begin. Earlier retries and letters are from before it started again."""
+        first = self._progress.first_positions.get(partition)
+        return history.begin(0) if first is None or check_continuity(first, history) else first
+
+    def _needed_from(self, partition: PartitionKey, history: PartitionHistory, stored: Progress | None) -> int:
+        """Return the first offset of a retry or a letter whose deletion could mislead the refill.
+
+        The database has passed a copy only after its original, so a copy before its position decides nothing.
+        """
+        if stored is None or partition[0] not in self._job.retry_topics or check_continuity(stored.position, history):
+            return self._first_position(partition, history).offset
+        return stored.position.offset
 
     def _intact_from(self, partition: PartitionKey, history: PartitionHistory) -> int:
         """Return the offset from which no record was deleted or compacted."""
@@ -229,7 +243,9 @@ class DatabaseRefill:
             if is_compacted or check_continuity(gaps[partition].end, history):
                 raise RestartNeededError("the log has changed during the refill")
 
-    def _read_letters(self, ranges: Mapping[PartitionKey, range]) -> DeadLetterIndex:
+    def _read_letters(
+        self, ranges: Mapping[PartitionKey, range], stored: Mapping[PartitionKey, Progress]
+    ) -> DeadLetterIndex:
         """Read up to the high watermarks, which follow every letter that was committed with the group's offsets."""
         job = self._job
         if not any(ranges.values()) or not (topics := [*job.retry_topics, *self._letter_topics(ranges)]):
@@ -237,10 +253,18 @@ class DatabaseRefill:
         histories = self._fetch(
             [(topic, each.id) for topic in topics for each in self._admin.describe(topic).partitions]
         )
-        trimmed = {each: start for each, history in histories.items() if (start := self._intact_from(each, history))}
+        trimmed = {
+            each: start
+            for each, at in histories.items()
+            if (start := self._intact_from(each, at)) > self._needed_from(each, at, stored.get(each))
+        }
         letters = DeadLetterIndex(job, ranges, trimmed)
         for topic in topics:
-            whole = {each: range(at.start_offset, at.end_offset) for each, at in histories.items() if each[0] == topic}
+            whole = {
+                each: range(max(at.start_offset, self._first_position(each, at).offset), at.end_offset)
+                for each, at in histories.items()
+                if each[0] == topic
+            }
             with closing(RangeReader(job, whole, job.options.delays.due_ms)) as reader:
                 while any(whole.values()) and reader.unfinished and not job.is_stopping:
                     for record in reader.read():

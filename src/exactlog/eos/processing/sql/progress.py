@@ -35,8 +35,10 @@ from exactlog.eos.processing.job import ProcessorJob
 from exactlog.eos.processing.processor_format import (
     LetterTopic,
     Progress,
+    decode_first_positions,
     decode_letter_topic,
     decode_progress,
+    encode_first_positions,
     encode_letter_topic,
     encode_progress,
 )
@@ -54,6 +56,7 @@ Result = TypeVar("Result")
 
 _PREFIX: Final = "processor:"  # a projection's name has no colon
 _LETTERS_KEY: Final = "dead-letter-topic"  # a partition's key has a slash
+_FIRST_POSITIONS_KEY: Final = "first-positions"
 _CLEAN_INTERVAL_S: Final = 1.0
 
 
@@ -62,12 +65,15 @@ class SqlProgress:
 
     Attributes:
         letter_topic: the stored dead-letter topic as of the last `read_all`, if the database has one.
+        first_positions: where the group's own retries and letters begin, as of the last `read_all`. Earlier ones are
+            from before it started again.
     """
 
     def __init__(self, database: Database, job: ProcessorJob, enter: Callable[[Callable[[], Any]], Any]) -> None:
         self.label = database.label
         self.outage_count = 0
         self.letter_topic: LetterTopic | None = None
+        self.first_positions: dict[PartitionKey, ReadPosition] = {}
         self._database = database
         self._job = job
         self._group = job.options.group
@@ -161,6 +167,8 @@ class SqlProgress:
 
         entries = self.run(read)
         self.letter_topic = decode_letter_topic(entries[_LETTERS_KEY]) if _LETTERS_KEY in entries else None
+        first = entries.get(_FIRST_POSITIONS_KEY)
+        self.first_positions = {} if first is None else decode_first_positions(first)
         rows = [(key.partition("/"), row) for key, row in entries.items()]
         return {(topic, int(index)): decode_progress(row) for (topic, _, index), row in rows if index}
 
@@ -209,6 +217,18 @@ class SqlProgress:
         if topic != (self.letter_topic or LetterTopic(None, None)):
             self.run(write)
             self.letter_topic = topic
+
+    def save_first_positions(self, positions: Mapping[PartitionKey, ReadPosition]) -> bool:
+        """Store `first_positions`. Return False instead if the group has a position, and so does not start again."""
+
+        def write() -> bool:
+            with self._database.transaction(self._name):
+                if is_new := not any("/" in key for key in self._table.entries()):
+                    self._table.put(_FIRST_POSITIONS_KEY, encode_first_positions(positions))
+                return is_new
+
+        self.load([])  # creates the table
+        return self.run(write)
 
     def move(self, positions: Mapping[PartitionKey, ReadPosition]) -> None:
         """Store positions that were reached without a record."""

@@ -1,0 +1,105 @@
+"""Lets a group that starts again skip the retries of its earlier life.
+
+A retry topic keeps its finished copies. A group that was deleted reads its input again, so it would handle each record
+that once failed several times: as the original, and as each copy. A group *starts again* if it has no processor's
+offset and no position in its database. It then begins at the end of its retry topics.
+
+That end cannot be chosen when a partition is assigned. By then another worker may have written a retry of the new life,
+or have committed an offset that makes the group look old. So the first worker commits the ends of all retry partitions
+before it joins. Two facts keep a second worker from skipping a retry of the new life:
+
+- A retry commits together with a processor's offset. The ends are read before the last check for such an offset.
+- The broker rejects this commit while the group has a member, whose first transaction could still be open.
+
+A database also stores the ends, with that of the dead-letter topic, before its first position. So every backup that can
+be refilled shows which copies and letters belong to the earlier life.
+"""
+
+import logging
+from collections.abc import Mapping
+from contextlib import closing
+from typing import TYPE_CHECKING, Final
+
+from confluent_kafka import KafkaException, TopicPartition
+
+from exactlog.core.log.positions import ReadPosition
+from exactlog.eos.consumer_state import PartitionKey
+from exactlog.eos.processing.admin import TopicAdmin
+from exactlog.eos.processing.interruptions import DatabaseOutageError
+from exactlog.eos.processing.job import ProcessorJob
+from exactlog.eos.processing.processor_format import GroupOffset, encode_metadata
+from exactlog.eos.processing.refill.reader import RangeReader
+from exactlog.eos.processing.stable_offsets import has_processor_offset
+
+if TYPE_CHECKING:
+    from exactlog.eos.processing.sql.progress import SqlProgress
+
+_logger = logging.getLogger("exactlog.eos")
+
+_WAIT: Final = "earlier-retries"
+_PAUSE_S: Final = 1.0
+_HAS_MEMBERS: Final = frozenset(
+    {"UNKNOWN_MEMBER_ID", "ILLEGAL_GENERATION", "REBALANCE_IN_PROGRESS", "STALE_MEMBER_EPOCH"}
+)
+
+
+def skip_earlier_retries(job: ProcessorJob, admin: TopicAdmin, sql: "SqlProgress | None", cluster_id: str) -> None:
+    """Store the start of a group that starts again. Return when the worker may join, or after a stop."""
+    while not job.is_stopping:
+        try:
+            _store_start(job, admin, sql, cluster_id)
+            break
+        except DatabaseOutageError as outage:
+            job.waits.begin(_WAIT, str(outage))
+        except KafkaException as error:
+            if error.args[0].name() not in _HAS_MEMBERS:
+                raise
+            job.waits.begin(_WAIT, "the group's other members to commit or to leave, before it skips old retries")
+        job.pause(_PAUSE_S)
+    job.waits.end(_WAIT)
+
+
+def _store_start(job: ProcessorJob, admin: TopicAdmin, sql: "SqlProgress | None", cluster_id: str) -> None:
+    group, letter_topic = job.options.group, None if sql is None else job.options.dead_letter_topic
+    topics = job.retry_topics if letter_topic is None else [*job.retry_topics, letter_topic]
+    if not topics or has_processor_offset(offsets := admin.group_offsets(group)):
+        return
+    ends = admin.high_watermarks([each for each in topics if admin.is_visible(each)])
+    if not (used := [each for each, end in ends.items() if end]):
+        return
+    histories = admin.ranges(used)
+    # An offset that an operator has set in a retry topic says which retries still wait.
+    chosen = {(each.topic, each.partition): each.offset for each in offsets if each.offset >= 0}
+    skipped = {
+        each: range(at.start_offset, at.end_offset)
+        for each, at in histories.items()
+        if each[0] in job.retry_topics and each not in chosen
+    }
+    starts = {each: at.begin(chosen.get(each, at.end_offset)) for each, at in histories.items()}
+    if sql is not None and not sql.save_first_positions(starts):
+        return
+    if not skipped:
+        return
+    count = _count_records(job, skipped)
+    if job.is_stopping or has_processor_offset(admin.group_offsets(group)):
+        return
+    admin.commit(group, [_as_offset(each, starts[each], cluster_id) for each in skipped])
+    if count:
+        _logger.warning(
+            "Group %s starts again, and skips %d retries of its earlier life in %s, including any that still waited.",
+            *(group, count, ", ".join(sorted({topic for topic, _ in skipped}))),
+        )
+
+
+def _count_records(job: ProcessorJob, ranges: Mapping[PartitionKey, range]) -> int:
+    """Count the committed records. This also waits for the open transactions that could add a processor's offset."""
+    job.waits.begin(_WAIT, "the count of the group's old retries", is_logged=False)
+    count = 0
+    with closing(RangeReader(job, ranges, job.options.delays.due_ms)) as reader:
+        while any(ranges.values()) and reader.unfinished and not job.is_stopping:
+            count += len(reader.read())
+    return count
+
+
+def _as_offset(partition: PartitionKey, position: ReadPosition, cluster_id: str) -> TopicPartition:
+    return TopicPartition(*partition, position.offset, encode_metadata(GroupOffset(position), cluster_id=cluster_id))
