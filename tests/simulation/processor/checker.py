@@ -2,10 +2,11 @@
 
 import json
 from collections import Counter, defaultdict
+from itertools import zip_longest
 
 from exactlog.core.group.retry_format import decode_retry_headers
 from tests.simulation.processor.model import Invoice
-from tests.simulation.processor.plan import EXPIRED, INVOICES, LETTERS
+from tests.simulation.processor.plan import EXPIRED, INVOICES, LETTERS, RETURNS
 
 _EXAMPLES_MAX = 4
 
@@ -42,33 +43,48 @@ def check_results(plan, broker, orders, tables):
     invoices = _invoices(broker)
     letters = [dict(record.headers) for record in broker.records(LETTERS)]
     _check_same("results", found=[*(each.source for each in invoices), *map(_source_of, letters)], expected=inputs)
-    reasons = {letter["__dlq.errors.message"] for letter in letters}
+    reasons = {letter["__dlq.errors.message"] for letter in letters if not _is_foreign(letter)}
     assert reasons <= {b"ValueError: poison"}, f"a good record became a letter: {reasons}"
     for partition, own in _grouped(invoices, lambda each: (each.topic, each.partition)).items():
         offsets = [each.offset for each in own if each.number not in orders.retried]
         assert offsets == sorted(offsets), f"output is out of order: {partition} has {offsets}"
     timeouts = [each.number for each in invoices if plan.sets_timeout(each.number)]
     _check_same("timeouts", found=[int(each.value) for each in broker.records(EXPIRED)], expected=timeouts)
-    _check_steps(plan, broker)
+    _check_steps(plan, broker, orders)
     if tables is not None:
-        width = -1 if plan.steps_s else None  # a refill can put a retry at another place among the records of its key
+        width = (
+            -1 if plan.retry_topics else None
+        )  # a refill can put a retry at another place among the records of its key
         _check_same("rows", found=[row[:width] for row in tables["billed"]], expected=[row[:width] for row in invoices])
-        _check_same("rows of timeouts", found=[number for (number,) in tables["expired"]], expected=timeouts)
+        _check_same("rows of timeouts", found=[number for number, _ in tables["expired"]], expected=timeouts)
+        # A refill has only timestamps, so it cannot know when an order from the future really arrived.
+        paid = {int(each.value) for each in broker.records(EXPIRED) if each.key != b"0"} - orders.early
+        changed = [number for number, rows in tables["expired"] if number in paid and not rows]
+        assert not changed, f"a refill put timeouts before their orders: {changed[:_EXAMPLES_MAX]}"
 
 
-def _check_steps(plan, broker):
+def _is_foreign(letter):
+    """Return whether a letter is for a retry that reached a release without its topic."""
+    return letter["__dlq.errors.topic"] == RETURNS.encode() and b"group redrive" in letter["__dlq.errors.message"]
+
+
+def _check_steps(plan, broker, orders):
     """Check that a record passes each step at most once and waits there, and that a letter has passed all steps."""
     letters = [(_source_of(dict(each.headers)), each) for each in broker.records(LETTERS)]
     invoices = [(Invoice(*json.loads(each.value)).source, each) for each in broker.records(INVOICES)]
     next_ms = {source: each.timestamp_ms for source, each in [*letters, *invoices]}
-    later = {source for source, _ in letters}
-    for topic, delay_s in reversed([*zip(plan.retry_topics, plan.steps_s, strict=True)]):
-        retries = [(decode_retry_headers(each.headers)[0][:3], each.timestamp_ms) for each in broker.records(topic)]
+    failed = {source for source, each in letters if not _is_foreign(dict(each.headers))}
+    later = set()
+    # A release without the added step ends a record's calls before it, and gives its retries another delay.
+    for topic, delay_s in reversed([*zip_longest(plan.retry_topics, plan.steps_s)]):
+        if delay_s is not None:
+            later |= failed
+        retries = [(decode_retry_headers(each.headers)[0][:3], each.timestamp_ms) for each in orders.retries(topic)]
         sources = [source for source, _ in retries]
         later.update(sources)
         _check_same("retries", found=sources, expected=later)
         for source, timestamp_ms in retries:
-            assert next_ms[source] >= timestamp_ms + delay_s * 1000, f"a retry was early: {source} in {topic}"
+            assert next_ms[source] >= timestamp_ms + (delay_s or 0) * 1000, f"a retry was early: {source} in {topic}"
         next_ms.update(retries)
 
 

@@ -9,11 +9,17 @@ _TABLES = (POSITIONS, "billed", "total", "expired")
 _SCHEMA = """
     CREATE TABLE billed (topic text, part int, place int, number int, order_key text, nth int);
     CREATE TABLE total AS SELECT 0 AS invoices;
-    CREATE TABLE expired (number int);
+    CREATE TABLE expired (number int, order_rows int);
 """
 
 
 class _Database:
+    def clear(self):
+        """Return to the state before the first worker."""
+        for statement in (f"DROP TABLE {POSITIONS}", "DELETE FROM billed", "DELETE FROM expired"):
+            self._db.execute(statement)
+        self._db.execute("UPDATE total SET invoices = 0")
+
     def snapshot(self):
         """Return the rows of each table, all as of one moment."""
         self._db.execute(self._BEGIN_SNAPSHOT)

@@ -6,7 +6,7 @@ import time
 from functools import partial
 from random import Random
 
-from tests.simulation.processor.plan import GROUP, TIMEOUT_S
+from tests.simulation.processor.plan import ADDED_STEP_S, GROUP, RETURNS, TIMEOUT_S
 
 _logger = logging.getLogger("search")
 
@@ -48,6 +48,8 @@ class Faults:
         }
         if self._plan.kind != "blocks":
             weights[self.redrive] = 2
+        if self._plan.has_deploys:
+            weights |= {self.deploy_step: 5, self.deploy_topic: 4}
         if self._plan.database:
             weights |= {self.back_up: 2, self.restore: 1, self.fail_over: 4}
         if self._plan.database.startswith("postgresql"):
@@ -94,6 +96,38 @@ class Faults:
         inject = self._random.choice([self._broker.faults.drop, partial(self._broker.faults.delay, delay_ms=0)])
         for name in self._workers.names:
             inject(api, client_id=name, when=partial(strike, name), times=1)
+
+    # --- releases ---
+
+    def deploy_step(self):
+        """Add or remove the last step, first on a canary. Half of these deploys are then rolled back."""
+        steps_s = self._plan.steps_s
+        old = self._workers.release.get("steps_s", steps_s)
+        new = (*steps_s, ADDED_STEP_S) if old == steps_s else steps_s
+        self._deploy(self._workers.names[:1], steps_s=new)
+        self._deploy(self._workers.names, steps_s=self._random.choice([old, new]))
+
+    def deploy_topic(self):
+        """Add a topic, roll that back while its retries wait, and add it again."""
+        if self._workers.was_restored:  # a refill without the topic would leave out its rows
+            self._orders.place_one_in_each_partition()
+            self._service.wait_until(self._orders.are_consumed, "the refill before a rollback")
+        if RETURNS not in self._orders.topics:
+            self._orders.add_topic(RETURNS, partitions=2)
+            self._deploy(self._workers.names, reads_returns=True)
+        self._orders.place()
+        self._workers.watch(self._random.choice([0.1, 0.5]))
+        self._deploy(self._workers.names[: self._random.randint(1, self._plan.workers)], reads_returns=False)
+        self._deploy(self._workers.names, reads_returns=True)
+
+    def _deploy(self, names, **changes):
+        """Restart some workers with a changed release, one after another, while orders arrive."""
+        self._workers.release = self._workers.release | changes
+        for name in names:
+            self._workers.restart(name)
+            self._orders.place()
+        self._service.wait_at_most(TIMEOUT_S, self._service.is_group_settled)
+        self._workers.watch(self._random.choice([0, 1.5]))
 
     # --- the broker ---
 

@@ -13,7 +13,7 @@ from itertools import takewhile
 
 from exactlog.eos.processing.delay_rules import OriginalRecord
 from tests.simulation.processor.model import Invoice, Order
-from tests.simulation.processor.plan import EXPIRED, INVOICES, TIMEOUTS
+from tests.simulation.processor.plan import EXPIRED, INVOICES, RETURNS, TIMEOUTS
 
 _logger = logging.getLogger("worker")
 
@@ -83,6 +83,8 @@ class Billing:
     def _call(self, record):
         order = Order(*json.loads(record.value()))
         key = None if isinstance(record, OriginalRecord) else record.key()  # a retry has left the order of its key
+        if record.topic() == RETURNS and not self._plan.reads_returns:
+            _fail_seed(f"order {order.number} of {RETURNS} has reached a release that does not read that topic")
         with self._lock:
             if key is not None and key in self._running_keys:
                 _fail_seed(f"two calls of key {key} overlap")
@@ -121,7 +123,7 @@ class Billing:
             raise ValueError("poison")
 
     def _fails_again(self, number):
-        if not self._plan.steps_s:
+        if not self._plan.retry_topics:
             is_first = number not in self._failed_once
             self._failed_once.add(number)
             return is_first
@@ -136,9 +138,12 @@ class Billing:
         for number, placed_at in enumerate(takewhile(bool, self._shared.placed_at)):
             if placed_at < due_at and not self._shared.decided[number]:
                 _fail_seed(f"the timeout of order {order.number} has overtaken order {number}")
+        rows = 0  # the timeout's decision depends on whether it finds its order's row
         if db is not None:
-            getattr(db, "exec_driver_sql", db.execute)(f"INSERT INTO expired VALUES ({order.number})")
-        transaction.send(EXPIRED, str(order.number))
+            execute = getattr(db, "exec_driver_sql", db.execute)
+            [(rows,)] = execute(f"SELECT count(*) FROM billed WHERE number = {order.number}").fetchall()
+            execute(f"INSERT INTO expired VALUES ({order.number}, {rows})")
+        transaction.send(EXPIRED, str(order.number), key=str(rows))
         self._signal_if_due()
 
     def _signal_if_due(self):

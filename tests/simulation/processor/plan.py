@@ -8,6 +8,9 @@ INVOICES = "invoices"
 LETTERS = "failed"
 TIMEOUTS = "timeouts"
 EXPIRED = "expired"
+RETURNS = "returns"
+"""The input that deploys add and remove."""
+ADDED_STEP_S = 0.3
 TIMEOUT_S = 3
 """The timeout of sessions and transactions. Freezes and outages last for about this long, so that some outlast it."""
 
@@ -35,6 +38,10 @@ class Plan:
         delay_s: the delay of `TIMEOUTS`, or 0 if the handler sets no timeouts.
         steps_s: the processor's `retry_delays_s`.
         takes_lists: whether the processor has a batch handler.
+        has_deploys: whether releases add and remove `RETURNS` and a last step.
+        starts_again: whether the group is deleted after some retries, and then starts with an empty database.
+        has_skew: whether some orders come from a clock that is far ahead or behind.
+        reads_returns: whether this release reads `RETURNS`.
     """
 
     seed: int
@@ -53,10 +60,14 @@ class Plan:
     delay_s: float
     steps_s: tuple[float, ...]
     takes_lists: bool
+    has_deploys: bool
+    starts_again: bool
+    has_skew: bool
+    reads_returns: bool = False
 
     @property
     def subscription(self):
-        return ["^orders.*" if self.has_pattern else "orders", *self.delays_s]
+        return ["^orders.*" if self.has_pattern else "orders", *self.delays_s, *[RETURNS] * self.reads_returns]
 
     @property
     def delays_s(self):
@@ -64,7 +75,8 @@ class Plan:
 
     @property
     def retry_topics(self):
-        return [f"{GROUP}.exactlog-retry-{step + 1}" for step in range(len(self.steps_s))]
+        """The topics of the steps, and that of the step which a deploy can add."""
+        return [f"{GROUP}.exactlog-retry-{step + 1}" for step in range(len(self.steps_s) + self.has_deploys)]
 
     def sets_timeout(self, number):
         return bool(self.delay_s) and number % 3 == 0
@@ -95,6 +107,7 @@ def plan_of(seed):
     [kind] = random.choices(["database", "serial", "concurrent", "blocks"], [56, 18, 18, 8])
     database = random.choice(_DATABASES) if kind == "database" else ""
     protocol = random.choice(["eager", "eager", "cooperative", "consumer"])
+    changes = Random(f"changes {seed}")
     return Plan(
         seed=seed,
         kind=kind,
@@ -113,4 +126,7 @@ def plan_of(seed):
         delay_s=0 if kind == "blocks" else random.choice([0, 0, 0.2, 2]),
         steps_s=() if kind == "blocks" else random.choice([(), (), (), (1,), (0, 0.3), (0.2, 1, 0.2)]),
         takes_lists=kind in {"database", "serial"} and random.random() < 0.4,
+        has_deploys=kind != "blocks" and changes.random() < 0.4,
+        starts_again=kind != "blocks" and changes.random() < 0.3,
+        has_skew=kind != "blocks" and changes.random() < 0.4,
     )

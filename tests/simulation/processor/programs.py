@@ -7,6 +7,7 @@ import re
 import threading
 import time
 from contextlib import closing
+from dataclasses import replace
 
 from confluent_kafka import Consumer, KafkaException, Producer
 from sqlalchemy import create_engine
@@ -24,8 +25,8 @@ NEEDS_REFILL = 3
 NEEDS_NEW_CLIENTS = 4
 
 
-def run_processor(plan, shared, *, servers, name, url, refill, protocol):
-    plan = plan.using(protocol)
+def run_processor(plan, shared, *, servers, name, url, refill, protocol, release):
+    plan = replace(plan.using(protocol), **release)
     billing = Billing(plan, shared)
     producer_settings, consumer_settings = plan.client_settings(servers, name)
     processor = Processor(

@@ -24,6 +24,7 @@ class Supervisor:
         running: the process id of each worker, by its name. The name is also its client id.
         has_positions: whether the group has stored a position in its database, which `refill=True` needs.
         was_restored: whether the database has ever gone back.
+        release: the changes to the plan with which workers start from now on.
     """
 
     def __init__(self, plan, launcher, counts, *, servers, url):
@@ -31,6 +32,7 @@ class Supervisor:
         self.running = {}
         self.has_positions = False
         self.was_restored = False
+        self.release = {}
         self._plan = plan
         self._launcher = launcher
         self._counts = counts
@@ -54,6 +56,13 @@ class Supervisor:
         self._stopped.update(names)
         for name in names:
             self.send(name, number)
+
+    def restart(self, name):
+        """Stop a worker, and wait until its successor has been started."""
+        pid = self.running[name]
+        while self.running[name] == pid:
+            self.send(name, signal.SIGTERM)
+            self.watch(3 * _POLL_S)
 
     def stop_all(self, number):
         self.stop(self.names, number)
@@ -116,9 +125,12 @@ class Supervisor:
         if self._plan.kind == "blocks":
             self.running[name] = self._launcher.start(programs.run_blocks, **options)
         else:
-            options |= {"url": self._url, "refill": refill, "protocol": protocol}
+            options |= {"url": self._url, "refill": refill, "protocol": protocol, "release": self.release}
             self.running[name] = self._launcher.start(programs.run_processor, **options)
-        _logger.info("Worker %s is process %d, with %s and refill=%s.", name, self.running[name], protocol, refill)
+        _logger.info(
+            "Worker %s is process %d, with %s, refill=%s and %s.",
+            *(name, self.running[name], protocol, refill, self.release),
+        )
 
     def _next_protocol(self):
         """Prefer a protocol that no running worker has, so that the group is usually mixed."""

@@ -21,6 +21,7 @@ from tests.simulation.processor.supervisor import Supervisor
 _logger = logging.getLogger("search")
 
 _FAULTS_PER_SEED = 10
+_OUTPUTS = (INVOICES, TIMEOUTS, EXPIRED)
 
 
 def run(plan, counts, *, folder, postgresql):
@@ -41,6 +42,8 @@ def run(plan, counts, *, folder, postgresql):
         stack.callback(service.orders.disconnect)
         try:
             _start(service)
+            if plan.starts_again:
+                _start_again(service, counts)
             _disturb(service, counts)
             _finish(service)
         except AssertionError:
@@ -50,17 +53,46 @@ def run(plan, counts, *, folder, postgresql):
         counts["counted records"] = sum(shared.counted)
         counts["letters"] = len(broker.records(LETTERS))
         counts["timeouts"] = len(broker.records(EXPIRED))
-        counts["delayed retries"] = sum(len(broker.records(topic)) for topic in plan.retry_topics)
+        counts["delayed retries"] = sum(len(service.orders.retries(topic)) for topic in plan.retry_topics)
         counts["overlapping calls"] = shared.overlapping_calls
 
 
 def _start(service):
-    for topic in (INVOICES, TIMEOUTS, EXPIRED):
-        service.broker.create_topic(topic, partitions=2)
     service.orders.add_topic("orders", partitions=2)
     service.orders.place_one_in_each_partition()
+    if service.plan.starts_again:
+        service.shared.fixed_below = 2**30  # the last redrive would also send the letters of the earlier life
+    _start_workers(service)
+
+
+def _start_again(service, counts):
+    """Delete the group once it has finished and waiting retries, and rebuild its output and its database."""
+    orders, workers, shared = service.orders, service.workers, service.shared
+    for _ in range(5):
+        orders.place()
+    service.wait_until(service.has_caught_up, "the orders of the earlier life")
+    workers.stop_all(signal.SIGTERM)
+    service.wait_until(lambda: not workers.running and not orders.group().members, "the group to be empty")
+    counts["deleted groups"] += 1
+    counts["retries of deleted groups"] += sum(len(orders.retries(topic)) for topic in service.plan.retry_topics)
+    orders.delete_group(_OUTPUTS)
+    if service.database is not None:
+        service.database.clear()
+    for number in range(len(orders.placed)):
+        shared.finished[number] = shared.decided[number] = False
+        shared.failures[number] *= number % 2  # some orders with an old retry fail again, and others do not
+    shared.counted[:] = [0] * len(shared.counted)
+    shared.fixed_below = 0
+    workers.has_positions = False
+    _start_workers(service)
+
+
+def _start_workers(service):
+    for topic in _OUTPUTS:
+        service.broker.create_topic(topic, partitions=2)
     service.workers.start_all()
-    service.wait_until(service.orders.committed_offsets, "the first commit")
+    offsets = service.orders.committed_offsets
+    service.wait_until(lambda: any(topic == "orders" for topic, _ in offsets()), "the first commit")
     service.workers.has_positions = service.database is not None
 
 
