@@ -88,7 +88,10 @@ def text_table(rows: Sequence[Row], results: Results) -> str:
     known = [(row, results.rows[row.name]) for row in rows if row.name in results.rows]
     table = [(cells.name, *cells[3:]) for cells in [HEADING, *(line(row, result) for row, result in known)]]
     widths = [max(map(len, column)) for column in zip(*table, strict=True)]
-    lines = ["  ".join([name.ljust(widths[0]), *map(str.rjust, cells, widths[1:])]).rstrip() for name, *cells in table]
+    lines = [
+        "  ".join([name.ljust(widths[0]), *map(str.rjust, cells, widths[1:], strict=True)]).rstrip()
+        for name, *cells in table
+    ]
     failures = [f"{row.name} failed: {result.error}" for row, result in known if result.error]
     return "\n".join([*lines, *_remarks(result for _, result in known), *failures])
 

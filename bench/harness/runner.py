@@ -50,9 +50,7 @@ def select(rows: Sequence[Row], texts: Sequence[str]) -> list[Row]:
     return [row for row in rows if row.name in names]
 
 
-def measure(
-    sections: Sequence[Section], selected: Sequence[Row], options: Options
-) -> Generator[tuple[Row, Result], None, None]:
+def measure(sections: Sequence[Section], selected: Sequence[Row], options: Options) -> Generator[tuple[Row, Result]]:
     """Yield each selected row with its result as soon as it is known. A failure becomes the result of its rows."""
     for section in sections:
         session = Session(options)

@@ -20,7 +20,7 @@ _TOPIC: Final = "scans"
 _SCAN_PARTITIONS: Final = 8
 _SCAN_BYTES: Final = 50_000
 
-Reader = Callable[[str], Generator[int, None, None]]
+Reader = Callable[[str], Generator[int]]
 """Reads the topic from its start, and yields the number of records of each poll."""
 
 
@@ -60,14 +60,14 @@ def _filled_directory(session: Session) -> Path:
     return data
 
 
-def _replay(address: str) -> Generator[int, None, None]:
+def _replay(address: str) -> Generator[int]:
     with closing(Consumer(client_settings(address) | {"group.id": "replay"})) as consumer:
         consumer.assign([TopicPartition(_TOPIC, index, 0) for index in range(_SCAN_PARTITIONS)])
         while True:
             yield sum(not message.error() for message in consumer.consume(100, 0.2))
 
 
-def _share(address: str) -> Generator[int, None, None]:
+def _share(address: str) -> Generator[int]:
     alter_config(address, "group", "workers", {"share.auto.offset.reset": "earliest"})
     with ShareConsumer(client_settings(address) | {"group.id": "workers"}) as consumer:
         consumer.subscribe([_TOPIC])

@@ -16,11 +16,9 @@ import needs the lock too, because other threads run during an import.
 import os
 import threading
 from functools import lru_cache
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
-
-_Kind = TypeVar("_Kind")
 
 _building: Final = threading.RLock()  # reentrant, because evaluating an annotation can run any code
 
@@ -28,12 +26,12 @@ _building: Final = threading.RLock()  # reentrant, because evaluating an annotat
 os.register_at_fork(before=_building.acquire, after_in_parent=_building.release, after_in_child=_building.release)
 
 
-def prepared(kind: _Kind) -> _Kind:
+def prepared[Kind](kind: Kind) -> Kind:
     """Return a type once msgspec has complete tables for it and for every class within it.
 
     A failure is not cached, so a class with a forward reference works as soon as the name is defined.
     """
-    built: _Kind = _build(kind)
+    built: Kind = _build(kind)
     return built
 
 

@@ -23,7 +23,7 @@ def is_present(path: Path) -> bool:
     """
     try:
         path.stat()
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         nearest = next((each for each in (path, *path.parents) if os.path.lexists(each)), path)
         if nearest.is_symlink() and not nearest.exists():
             raise OSError(errno.ENOLINK, "the link's target is missing", os.fspath(nearest)) from None

@@ -96,9 +96,7 @@ def run(tmp_path):
 def test_own_leak_fails_a_run_with_workers_and_names_its_test(run):
     done = run(OWN_LEAKS, "-p", "xdist.plugin", "-n", "1")
 
-    expected = {"socket", "stream", "postgresql"}
-    if sys.version_info >= (3, 13):  # SQLite's connections did not warn before
-        expected.add("sqlite")
+    expected = {"socket", "stream", "postgresql", "sqlite"}
     assert set(re.findall(r"test_it.py::test_(\w+) did not close", done.stdout)) == expected, done.stdout + done.stderr
     assert done.returncode == pytest.ExitCode.TESTS_FAILED
 

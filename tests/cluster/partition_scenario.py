@@ -138,7 +138,7 @@ def new_producer_id(system):
         session = system.connect()
         try:
             response = decode(InitProducerIdResponse, 2, session.ask(request, 2))
-        except (OSError, EOFError):
+        except OSError, EOFError:
             return False
         finally:
             session.drop()

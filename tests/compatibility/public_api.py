@@ -41,7 +41,7 @@ def signature_of(value):
         value = type(value).__call__.__get__(value)  # Since Python 3.12, the class itself reports only `(*values)`.
     try:
         parameters = inspect.signature(value).parameters.values()
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return None
     return inspect.Signature(
         [p.replace(annotation=p.empty, default=p.empty if p.default is p.empty else ...) for p in parameters]

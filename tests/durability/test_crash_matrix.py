@@ -182,7 +182,7 @@ class Life:
                 step, argument = self.client.script[self.client.place]
                 getattr(self, "do_" + step.replace(" ", "_"))(argument)
                 self.client.place += 1
-        except (Crashed, Killed):
+        except Crashed, Killed:
             return False
         finally:
             self.filesystem.before = lambda operation: None

@@ -132,13 +132,13 @@ def test_corruption_never_yields_a_record_that_was_not_committed(data):
     with DataDirectory(copy_of(filesystem), config=CONFIG, flush_mode=flush_mode) as disk:
         try:
             partition = disk.open()
-        except (DamageError, OSError):
+        except DamageError, OSError:
             pass
         else:
             assert read_everything(partition).keys() <= committed
             list(look_up_every_time(partition))
     try:
         values = [record.value for record in TableReader(filesystem, DIRECTORY).read()]
-    except (DamageError, OSError):
+    except DamageError, OSError:
         return
     assert set(values) <= committed

@@ -65,7 +65,7 @@ class Life:
             for number in range(TRANSACTIONS_MAX):
                 self.begun = number + 1
                 self._transact(producer, topic, number, transaction_version)
-        except (ConnectionClosed, OSError):
+        except ConnectionClosed, OSError:
             return
         raise AssertionError("the broker never reached its fault point")
 

@@ -141,7 +141,7 @@ def commit_journal(data):
     try:
         header = journal.decode_file_header(content, number=1)
         rounds = list(journal.scan_rounds(lambda size, start: view[start : start + size], len(view), header))
-    except (DecodeError, DamageError):
+    except DecodeError, DamageError:
         return False
     for found in rounds:
         for partition, part in found.parts():  # replay writes these slices into the partition's files
@@ -260,7 +260,7 @@ def cluster_link(data):
             for change in changes:
                 for path in (change.path, getattr(change, "target", "a")):
                     assert not re.search(r"^/|((^|/)\.\.|^cluster|^lock)(/|\Z)", path)
-    except (DecodeError, DamageError):
+    except DecodeError, DamageError:
         return False
     return True
 

@@ -230,7 +230,7 @@ def test_retries_through_ten_kills_leave_each_record_once(tmp_path, engine):
             while number not in acknowledged:
                 try:
                     reply = http.run(transfer(number), f"key-{number}")
-                except (OSError, HTTPException):
+                except OSError, HTTPException:
                     failures.append(number)
                     if gave_up.wait(0.05):
                         return

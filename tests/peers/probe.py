@@ -44,7 +44,7 @@ def wait_for_metadata(port: int, *, pid: int, timeout_seconds: float = 120) -> S
             if brokers > 0:
                 responded_at = api_versions_at or time.time()
                 return StartTimes(round((responded_at - born) * 1000), round((time.time() - born) * 1000))
-        except (OSError, struct.error):
+        except OSError, struct.error:
             pass  # not listening yet, or the connection closed early, so retry
         time.sleep(POLL_SECONDS)
     raise NoResponseError(f"no Metadata answer from port {port} in {timeout_seconds:g} s")

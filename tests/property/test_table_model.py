@@ -62,7 +62,7 @@ class TableMachine(RuleBasedStateMachine):
     def open(self):
         try:
             self.table = open_partition(DIRECTORY, filesystem=self.files)
-        except (OSError, ExactlogError):
+        except OSError, ExactlogError:
             assert self.has_trouble
             self.files.capacity_bytes = None
             self.come_back([], {})

@@ -4,9 +4,6 @@ import asyncio
 import inspect
 import time
 from collections.abc import Awaitable, Callable, Iterator
-from typing import TypeVar
-
-T = TypeVar("T")
 
 TIMEOUT_S = 60  # long enough for a busy machine, and shorter than a test's own timeout
 _FIRST_PAUSE_S, _PAUSE_S_MAX = 0.0005, 0.05
@@ -16,7 +13,7 @@ class WaitTimeoutError(AssertionError):
     """A condition stayed false. It is not a `TimeoutError`, so a test that expects one cannot pass because of it."""
 
 
-def wait_until(
+def wait_until[T](
     condition: Callable[[], T],
     *,
     accept: Callable[[T], object] = bool,
@@ -43,7 +40,7 @@ def wait_until(
     return result
 
 
-async def async_wait_until(
+async def async_wait_until[T](
     condition: Callable[[], T | Awaitable[T]],
     *,
     accept: Callable[[T], object] = bool,

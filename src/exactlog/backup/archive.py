@@ -16,7 +16,7 @@ Readers see the archive from step 3 on. So a command that fails earlier leaves n
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
-from typing import TypeAlias, TypeVar
+from typing import TypeAlias
 
 from exactlog.backup.archive_plan import NEW_LOCATION, check_log, new_plan, read_plan
 from exactlog.backup.archive_table import ArchiveTable
@@ -49,8 +49,6 @@ from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import DamageError, DataLossError, KafkaError, NotFoundError, OffsetOutOfRangeError
 from exactlog.core.model.ids import Offset, TimestampMs, TopicPartition
 from exactlog.core.model.topic_name import SCHEMAS_TOPIC
-
-T = TypeVar("T")
 
 Offsets: TypeAlias = Mapping[TopicPartition, Offset]
 StepProgress: TypeAlias = Callable[[str, int, int], None]
@@ -227,7 +225,7 @@ class TopicArchiver:
         return found
 
 
-async def _blocking(work: Callable[[], T]) -> T:
+async def _blocking[T](work: Callable[[], T]) -> T:
     """Wait for requests to the store, in a way that Ctrl-C can end."""
     return await asyncio.wrap_future(on_daemon_thread(work))
 

@@ -17,7 +17,7 @@ import shlex
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from exactlog.backup.cut import (
     Cut,
@@ -56,7 +56,6 @@ from exactlog.storage.partition.partition_log import PartitionLog
 
 _logger = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 STARTUP_CHECK_S: Final = 3.0
 """The timeout for checking the location at startup. After it, the broker starts and the first cut checks it."""
@@ -426,5 +425,5 @@ def _committed_entries(
     return [entry for runner in shards.runners for entry in runner.machine.committed_entries()]
 
 
-def _in_thread(work: Callable[[], T]) -> "asyncio.Future[T]":
+def _in_thread[T](work: Callable[[], T]) -> "asyncio.Future[T]":
     return asyncio.wrap_future(on_daemon_thread(work))

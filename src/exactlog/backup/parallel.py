@@ -31,7 +31,7 @@ _worker = _Worker()
 
 
 @contextmanager
-def in_parallel(tasks: Iterable[Callable[[], T]], *, threads: int = 16) -> Iterator[Iterator[T]]:
+def in_parallel[T](tasks: Iterable[Callable[[], T]], *, threads: int = 16) -> Iterator[Iterator[T]]:
     """Provide the tasks' results in order. Only a few tasks run ahead, and none runs after the block."""
     block_end = threading.Event()
     waiting: list[_Outcomes] = []
@@ -111,7 +111,7 @@ def _serve(requests: _Requests) -> None:
         del request, outcomes  # They would keep the owner of this thread alive.
 
 
-def on_daemon_thread(work: Callable[[], T]) -> "Future[T]":
+def on_daemon_thread[T](work: Callable[[], T]) -> "Future[T]":
     """Start a function on a new thread. An executor's thread would keep the process alive while a bucket hangs."""
     outcome: Future[T] = Future()
 

@@ -212,7 +212,7 @@ class BackupReader:
         newest = self.manifest(numbers[-1])
         try:
             oldest = self.manifest(numbers[0])
-        except (CutPrunedError, DamageError):  # the loss of an old cut must not prevent the restore of a newer one
+        except CutPrunedError, DamageError:  # the loss of an old cut must not prevent the restore of a newer one
             return
         self.check_same_series(oldest, newest)
 

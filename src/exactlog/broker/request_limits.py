@@ -7,7 +7,7 @@ mentions, which is harmless because clients match results by name. A write canno
 
 from collections import Counter, defaultdict
 from collections.abc import Callable, Hashable, Iterable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -22,8 +22,6 @@ from exactlog.core.protocol.messages.offset_commit import OffsetCommitRequest
 from exactlog.core.protocol.messages.offset_fetch import OffsetFetchRequest
 from exactlog.core.protocol.messages.produce import ProduceRequest
 from exactlog.core.protocol.messages.txn_offset_commit import TxnOffsetCommitRequest
-
-T = TypeVar("T", bound=Hashable)
 
 ENTRIES_PER_RESOURCE: Final = 3
 """A topic of one partition takes two entries, and a Fetch or a heartbeat may name it in a second list."""
@@ -50,7 +48,7 @@ def mention_limit_of(api_key: int) -> MentionLimit | None:
     return _LIMITS.get(api_key, _trim_arrays if "Describe" in APIS[api_key].name else None)
 
 
-def _trim(mentions: tuple[T, ...], counts: dict[T, int]) -> tuple[T, ...]:
+def _trim[T: Hashable](mentions: tuple[T, ...], counts: dict[T, int]) -> tuple[T, ...]:
     """Count the mentions, and return those that are within the limit."""
     if not counts and len(first := dict.fromkeys(mentions, 1)) == len(mentions):  # the usual case, and much faster
         counts.update(first)

@@ -86,7 +86,7 @@ def open_client(settings: Settings, *, default_ms: int | None = None, option: st
     return connect(broker_url(settings, option=option), client_settings(settings, default_ms=default_ms))
 
 
-def run_with_client(
+def run_with_client[Result](
     settings: Settings, work: Callable[[Client], Awaitable[Result]], *, default_ms: int | None = None
 ) -> Result:
     """Connect to the bootstrap broker, return the result of `work(client)`, and close the client.

@@ -3,15 +3,13 @@
 import re
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import click
 
 from exactlog.cli.errors import InvalidUsageError
 from exactlog.core.text.decoding import InputError
 from exactlog.core.text.properties import parse_properties
-
-Function = TypeVar("Function", bound=Callable[..., object])
 
 _MAY_BE_EMPTY: Final = ("ssl.endpoint.identification.algorithm", "sasl.oauthbearer.scope")
 _NAME: Final = re.compile(r"[a-z]+|[A-Za-z]+(\.[\w-]+)+")
@@ -48,7 +46,7 @@ def read_properties(file: str | None, assignments: Sequence[str], *, say: Callab
     return properties
 
 
-def target_options(command: Function) -> Function:
+def target_options[Function: Callable[..., object]](command: Function) -> Function:
     """Add the options for the properties of a second cluster, which is named by `--to`."""
     file = click.option("--to-config", metavar="FILE", help="Like --command-config, for the cluster at --to.")
     one = click.option(

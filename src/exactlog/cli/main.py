@@ -86,7 +86,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         _report(OperatingSystemError(without_secrets(str(error))), settings)
         _flush_or_discard_output()
         return ExitCode.FAILED
-    except (KeyboardInterrupt, click.Abort):
+    except KeyboardInterrupt, click.Abort:
         return ExitCode.INTERRUPTED
     except Exception as error:  # noqa: BLE001  reported, with the traceback on request
         unexpected = _explain(error, settings)
@@ -108,7 +108,7 @@ def _flush_or_discard_output() -> None:
     """Keep the interpreter's final flush from failing after the command has failed."""
     try:
         flush_output()
-    except (OutputClosed, OSError):
+    except OutputClosed, OSError:
         discard_output()
 
 

@@ -90,6 +90,6 @@ def is_output_stored() -> bool:
     """Return whether standard output is a file or the null device. A pipe's reader may print to the terminal."""
     try:
         mode = os.fstat(sys.stdout.fileno()).st_mode
-    except (OSError, ValueError):  # an in-memory stream
+    except OSError, ValueError:  # an in-memory stream
         return False
     return stat.S_ISREG(mode) or (stat.S_ISCHR(mode) and not is_terminal(sys.stdout))

@@ -5,7 +5,7 @@ import os
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import closing
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import click
 from msgspec.structs import replace
@@ -21,8 +21,6 @@ from exactlog.core.security.security_state_format import SECRET_BYTES, SecurityS
 from exactlog.storage.catalog.catalog import CATALOG_NAME, Catalog
 from exactlog.storage.fs.directory_lock import DirectoryLock
 
-Result = TypeVar("Result")
-
 data_dir_option: Final = click.option(
     "--data-dir",
     type=DataDirectory(file_okay=False),
@@ -30,7 +28,7 @@ data_dir_option: Final = click.option(
 )
 
 
-def run_on_target(
+def run_on_target[Result](
     settings: Settings,
     data_dir: Path | None,
     work: Callable[[SecurityAdmin], Awaitable[Result]],

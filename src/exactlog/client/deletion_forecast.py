@@ -104,7 +104,7 @@ async def forecast_retention(
         cuts = None
         async with forecaster.finding("The effect on disk space and groups"):
             cuts = await forecaster.measure_retention(retention)
-        if cuts is not None and with_losses:
+        if cuts is not None and with_losses:  # type: ignore[redundant-expr]  # `finding` catches errors
             await forecaster.find_losses(*cuts)
     return forecaster.forecast
 
@@ -128,7 +128,7 @@ class _Forecaster:
         try:
             async with asyncio.timeout(self._client.deadline_s):
                 yield
-        except (NoBrokerError, AuthenticationError):
+        except NoBrokerError, AuthenticationError:
             raise
         except (ExactlogError, _UnknownError, TimeoutError) as error:
             self.forecast.unknown.append(f"{subject} is unknown: {str(error) or 'the broker did not respond in time'}.")

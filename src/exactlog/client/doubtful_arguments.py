@@ -37,7 +37,7 @@ def warn_of_missing_zones(**times: object) -> None:
             continue
         try:
             local = time.astimezone()
-        except (OverflowError, ValueError):  # A bound such as datetime.min selects the same records in every zone.
+        except OverflowError, ValueError:  # A bound such as datetime.min selects the same records in every zone.
             continue
         if local.utcoffset():
             advice = f"pass {local.isoformat()} for this machine's zone, or {time.replace(tzinfo=UTC).isoformat()}"

@@ -214,7 +214,7 @@ async def _known_progress(client: Client, plan: RedrivePlan, group_id: str) -> d
     try:
         committed = await client.list_committed_offsets(group_id + REDRIVE_SUFFIX, partitions=list(plan.ends))
         return {partition: progress_in(committed, partition) for partition in plan.ends}
-    except (KafkaError, DecodeError):  # a redrive needs only its own group's progress, and reports that error itself
+    except KafkaError, DecodeError:  # a redrive needs only its own group's progress, and reports that error itself
         return {partition: RedriveProgress() for partition in plan.ends}
 
 

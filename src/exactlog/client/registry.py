@@ -194,7 +194,7 @@ def _result(server: _Server, status: int, text: bytes) -> object:
     if status < 300:
         try:
             return json.loads(text)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             error_code, message = None, "the response is not JSON"
     else:
         error_code, message = _error_of(text)
@@ -211,7 +211,7 @@ def _error_of(text: bytes) -> tuple[int | None, str]:
     """Return the code and the message of an error response, on one line."""
     try:
         found = json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         found = None
     if not isinstance(found, dict):
         return None, "the response is not a registry's error"

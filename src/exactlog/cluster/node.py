@@ -14,7 +14,7 @@ from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -57,8 +57,6 @@ from exactlog.storage.fs.permissions import deny_others
 from exactlog.storage.fs.sync_failure import record_sync_failure
 from exactlog.storage.guarded_clock import possible_times_ms
 from exactlog.storage.runtime import Runtime
-
-T = TypeVar("T")
 
 _logger = logging.getLogger(__name__)
 
@@ -415,7 +413,7 @@ def _is_bug(error: Exception) -> bool:
     return isinstance(error, InvariantError) or not isinstance(error, ExactlogError | OSError)
 
 
-def _call_soon(loop: asyncio.AbstractEventLoop, function: Callable[[T], None], argument: T) -> None:
+def _call_soon[T](loop: asyncio.AbstractEventLoop, function: Callable[[T], None], argument: T) -> None:
     with suppress(RuntimeError):  # the loop is closed, so the member has been killed
         loop.call_soon_threadsafe(function, argument)
 

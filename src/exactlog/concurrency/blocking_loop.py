@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Itera
 from concurrent.futures import CancelledError, Future
 from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from functools import partial, wraps
-from typing import Any, Concatenate, Final, Generic, NoReturn, ParamSpec, TypeVar
+from typing import Any, Concatenate, Final, NoReturn, TypeVar
 
 from exactlog.concurrency.finalizers import safe_in_finalizer
 from exactlog.concurrency.handler_threads import handler_thread
@@ -19,10 +19,8 @@ from exactlog.concurrency.interrupts import CloseGuard
 from exactlog.concurrency.thread_pool import ThreadPool, works_for
 from exactlog.core.model.errors import ExactlogError
 
-P = ParamSpec("P")
 Result = TypeVar("Result")
 Item = TypeVar("Item")
-Original = TypeVar("Original")
 Cleanup = Callable[[], Coroutine[Any, Any, object]]
 
 ITEMS_AT_A_TIME: Final = 100
@@ -176,9 +174,7 @@ class BlockingLoop:
         elif inspect.getcoroutinestate(work) == inspect.CORO_CREATED:
             work.close()
 
-    def iterate(
-        self, items: AsyncIterator[Item], *, items_at_a_time: int = ITEMS_AT_A_TIME
-    ) -> Generator[Item, None, None]:
+    def iterate(self, items: AsyncIterator[Item], *, items_at_a_time: int = ITEMS_AT_A_TIME) -> Generator[Item]:
         """Yield the items of an async iterator, and close it when the caller stops iterating.
 
         Items are read ahead, but an error is raised only after the items before it have been yielded.
@@ -275,7 +271,7 @@ class BlockingLoop:
             await self._loop.shutdown_asyncgens()
 
 
-class BlockingWrapper(Generic[Original]):
+class BlockingWrapper[Original]:
     """Base class for blocking wrappers of an async object. Define its methods with `blocking_method`."""
 
     def __init__(self, original: Original, loop: BlockingLoop) -> None:
@@ -283,7 +279,7 @@ class BlockingWrapper(Generic[Original]):
         self.loop = loop
 
 
-def blocking_method(
+def blocking_method[Original, **P, Result](
     method: Callable[Concatenate[Original, P], Coroutine[Any, Any, Result]],
 ) -> Callable[Concatenate[BlockingWrapper[Original], P], Result]:
     """Turn an async method of the wrapped object into a blocking method of the wrapper."""
@@ -295,14 +291,16 @@ def blocking_method(
     return call
 
 
-async def _enter(block: AbstractAsyncContextManager[Item], entered: list[Item]) -> Item:
+async def _enter[Item](block: AbstractAsyncContextManager[Item], entered: list[Item]) -> Item:
     """Enter the context, and record that in `entered` in case an interrupted caller never gets the result."""
     item = await block.__aenter__()
     entered.append(item)
     return item
 
 
-async def _exit(block: AbstractAsyncContextManager[Item], entered: list[Item], error: BaseException | None) -> bool:
+async def _exit[Item](
+    block: AbstractAsyncContextManager[Item], entered: list[Item], error: BaseException | None
+) -> bool:
     """Exit the context, record that in `entered`, and return whether it suppressed the error."""
     entered.clear()
     if error is None:
@@ -310,7 +308,7 @@ async def _exit(block: AbstractAsyncContextManager[Item], entered: list[Item], e
     return bool(await block.__aexit__(type(error), error, error.__traceback__))
 
 
-async def _next_items(items: AsyncIterator[Item], count: int) -> tuple[list[Item], Exception | None]:
+async def _next_items[Item](items: AsyncIterator[Item], count: int) -> tuple[list[Item], Exception | None]:
     """Return up to `count` items, and the exception that ended the iteration if there are fewer."""
     taken: list[Item] = []
     try:
@@ -321,7 +319,7 @@ async def _next_items(items: AsyncIterator[Item], count: int) -> tuple[list[Item
     return taken, None
 
 
-async def _close(items: AsyncIterator[Item]) -> None:
+async def _close[Item](items: AsyncIterator[Item]) -> None:
     close = getattr(items, "aclose", None)
     if close is not None:
         await close()

@@ -9,11 +9,9 @@ import asyncio
 import sys
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager, nullcontext
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from exactlog.concurrency.held_tasks import as_future
-
-Result = TypeVar("Result")
 
 CLOSE_GRACE_S: Final = 5.0
 """How long a cancelled close still waits for a server, or for the application's functions."""
@@ -30,7 +28,7 @@ def note_possible_commit(cancellation: BaseException) -> None:
         cancellation.add_note(_MAY_HAVE_COMMITTED)
 
 
-async def run_to_end(
+async def run_to_end[Result](
     work: Awaitable[Result], *, grace_s: float | None = None, after: BaseException | None = None
 ) -> Result:
     """Return the work's result. If the caller is cancelled, raise that only once the work has ended.

@@ -12,11 +12,9 @@ import threading
 from collections.abc import Callable
 from functools import partial, wraps
 from operator import methodcaller
-from typing import Final, ParamSpec
+from typing import Final
 
 from exactlog.concurrency.host_process import has_green_threads
-
-P = ParamSpec("P")
 
 
 class _ThreadState(threading.local):
@@ -40,7 +38,7 @@ if has_green_threads():  # gevent's `threading.local` raises an error in the col
 _last_thread: threading.Thread | None = None  # needs no lock, because only one collection runs at a time
 
 
-def safe_in_finalizer(cleanup: Callable[P, None]) -> Callable[P, None]:
+def safe_in_finalizer[**P](cleanup: Callable[P, None]) -> Callable[P, None]:
     """Make a cleanup run in a new thread if the garbage collector calls it, and not at all during Python's shutdown.
 
     Any other caller, including an `atexit` function, runs the cleanup itself and receives its exception.

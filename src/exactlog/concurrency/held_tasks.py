@@ -16,12 +16,10 @@ from collections.abc import Awaitable, Coroutine
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeVar
-
-Result = TypeVar("Result")
+from typing import Any
 
 
-def start_task(
+def start_task[Result](
     work: Coroutine[Any, Any, Result], *, name: str | None = None, loop: asyncio.AbstractEventLoop | None = None
 ) -> asyncio.Task[Result]:
     """Start a task that begins only after the caller has yielded to the loop, which is the running one by default."""
@@ -42,14 +40,14 @@ def start_task(
     return _held(task)
 
 
-def as_future(work: Awaitable[Result]) -> asyncio.Future[Result]:
+def as_future[Result](work: Awaitable[Result]) -> asyncio.Future[Result]:
     """Return a future or a task as it is, and start a task for any other awaitable."""
     if asyncio.isfuture(work):
         return work
     return start_task(work if asyncio.iscoroutine(work) else _awaited(work))
 
 
-def submit_task(work: Coroutine[Any, Any, Result], loop: asyncio.AbstractEventLoop) -> Future[Result]:
+def submit_task[Result](work: Coroutine[Any, Any, Result], loop: asyncio.AbstractEventLoop) -> Future[Result]:
     """Start a task from any thread. Cancelling the returned future cancels the task."""
     outcome: Future[Result] = Future()
 
@@ -62,14 +60,14 @@ def submit_task(work: Coroutine[Any, Any, Result], loop: asyncio.AbstractEventLo
     return outcome
 
 
-def _held(task: asyncio.Task[Result]) -> asyncio.Task[Result]:
+def _held[Result](task: asyncio.Task[Result]) -> asyncio.Task[Result]:
     tasks: set[asyncio.Task[Any]] = vars(task.get_loop()).setdefault("_exactlog_tasks", set())
     tasks.add(task)
     task.add_done_callback(tasks.discard)
     return task
 
 
-def _pass_outcome(outcome: Future[Result], task: asyncio.Task[Result]) -> None:
+def _pass_outcome[Result](outcome: Future[Result], task: asyncio.Task[Result]) -> None:
     if task.cancelled():
         outcome.cancel()
     if not outcome.set_running_or_notify_cancel():
@@ -80,11 +78,11 @@ def _pass_outcome(outcome: Future[Result], task: asyncio.Task[Result]) -> None:
         outcome.set_exception(error)
 
 
-def _pass_cancellation(task: asyncio.Task[Result], outcome: Future[Result]) -> None:
+def _pass_cancellation[Result](task: asyncio.Task[Result], outcome: Future[Result]) -> None:
     if outcome.cancelled():
         with suppress(RuntimeError):  # the loop is closed, so the task runs no more
             task.get_loop().call_soon_threadsafe(task.cancel)
 
 
-async def _awaited(work: Awaitable[Result]) -> Result:
+async def _awaited[Result](work: Awaitable[Result]) -> Result:
     return await work

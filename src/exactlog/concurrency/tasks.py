@@ -2,15 +2,12 @@
 
 import asyncio
 from collections.abc import Awaitable, Iterable
-from typing import TypeVar
 
 from exactlog.concurrency.cancellation import CLOSE_GRACE_S, run_to_end, wait_for_end
 from exactlog.concurrency.held_tasks import as_future
 
-Result = TypeVar("Result")
 
-
-async def all_of(works: Iterable[Awaitable[Result]]) -> list[Result]:
+async def all_of[Result](works: Iterable[Awaitable[Result]]) -> list[Result]:
     """Wait for all awaitables, then return their results in order or raise the first error.
 
     After an error, a plain `asyncio.gather` leaves the others running, and may raise it instead of a cancellation.
@@ -20,7 +17,7 @@ async def all_of(works: Iterable[Awaitable[Result]]) -> list[Result]:
     return [task.result() for task in tasks]  # a result may itself be an exception
 
 
-async def outcomes_of(works: Iterable[Awaitable[Result]]) -> list[Result | BaseException]:
+async def outcomes_of[Result](works: Iterable[Awaitable[Result]]) -> list[Result | BaseException]:
     """Wait for all awaitables, and return their results and errors in order. A cancellation cancels them too.
 
     A cancelled `asyncio.gather` can raise a new `CancelledError`, which anyio does not turn into its timeout.

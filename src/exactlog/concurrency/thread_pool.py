@@ -78,7 +78,7 @@ def _serve(works: "queue.SimpleQueue[Callable[[], None] | None]") -> None:
         del work  # it may refer to the executor, and would keep it from being collected
 
 
-def _complete(future: Future[Result], work: Callable[[], Result]) -> None:
+def _complete[Result](future: Future[Result], work: Callable[[], Result]) -> None:
     if future.set_running_or_notify_cancel():
         try:
             future.set_result(work())

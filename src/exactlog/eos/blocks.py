@@ -2,7 +2,6 @@
 
 import asyncio
 import inspect
-import sys
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterator, Mapping
 from contextlib import contextmanager
 from time import sleep
@@ -24,7 +23,6 @@ from exactlog.eos.producer_turns import Turn
 from exactlog.eos.steps import Steps, finished
 
 Result = TypeVar("Result")
-Function = TypeVar("Function", bound=Callable[..., Any])
 
 
 def transaction(
@@ -156,12 +154,9 @@ class _Block:
         return error.retryable and attempt < self._retries
 
 
-def _marked_async(function: Function) -> Function:
+def _marked_async[Function: Callable[..., Any]](function: Function) -> Function:
     """Mark a function that returns a coroutine, so that a mock of it can be awaited."""
-    if sys.version_info >= (3, 12):
-        inspect.markcoroutinefunction(function)
-    else:
-        vars(function)["_is_coroutine"] = vars(asyncio.coroutines)["_is_coroutine"]
+    inspect.markcoroutinefunction(function)
     return function
 
 

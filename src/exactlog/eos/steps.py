@@ -404,7 +404,7 @@ def _report(failure: TransactionError, error: BaseException) -> None:
     raise failure
 
 
-def finished(steps: Coroutine[Any, Any, Result]) -> Result:
+def finished[Result](steps: Coroutine[Any, Any, Result]) -> Result:
     """Run a coroutine without an event loop. This works because a blocking client never suspends."""
     try:
         steps.send(None)

@@ -118,7 +118,7 @@ async def _wait_readable(descriptor: int) -> None:
     is_readable = asyncio.Event()
     try:
         loop.add_reader(descriptor, is_readable.set)
-    except (OSError, NotImplementedError):  # a device that cannot be polled, such as /dev/null: read it directly
+    except OSError, NotImplementedError:  # a device that cannot be polled, such as /dev/null: read it directly
         return
     try:
         await is_readable.wait()

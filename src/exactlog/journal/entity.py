@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import timedelta
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from exactlog.core.journal.append_outcome import Appended, in_topic
 from exactlog.core.journal.commands import CommandId
@@ -23,10 +23,8 @@ from exactlog.journal.parts import Fold, Parts
 from exactlog.journal.read.delete_retry import retry_after_delete
 from exactlog.journal.read.view import JournalView
 
-State = TypeVar("State")
 
-
-class Entity(Generic[State]):
+class Entity[State]:
     """A loaded entity and the events to append to it.
 
     Attributes:

@@ -255,7 +255,7 @@ class TableWriter:
         self._check_log()
         try:
             yield
-        except (ExactlogError, GeneratorExit):
+        except ExactlogError, GeneratorExit:
             raise
         except BaseException as error:
             self._log.fail(f"{self._log.topic_partition}: an operation was interrupted: {error!r}")

@@ -96,7 +96,7 @@ def certificate_expiries_s(path: str) -> list[int]:
     """Return when each certificate of a PEM file expires, or nothing while the file is unusable."""
     try:
         return [expiry_s(base64.b64decode(each)) for each in _PEM_CERTIFICATE.findall(Path(path).read_bytes())]
-    except (OSError, ValueError, IndexError):
+    except OSError, ValueError, IndexError:
         return []
 
 

@@ -154,7 +154,7 @@ def _run_item(indexes: "Iterable[pa.RecordBatch]", *, work: Callable[[Any], obje
         return error
 
 
-def _read_items(
+def _read_items[Item](
     indexes: "Iterable[pa.RecordBatch]", *, read: "Callable[[Item], Iterable[pa.Table]]", items: Sequence[Item]
 ) -> "Iterator[pa.RecordBatch]":
     with preserve_hints():

@@ -44,7 +44,7 @@ class HandlerThread:
             self._executor.shutdown(wait=False)
 
 
-def contained(work: Callable[[], Result]) -> Result:
+def contained[Result](work: Callable[[], Result]) -> Result:
     """Call a function that runs handlers. An exit would end the event loop, so it becomes the cause of an error."""
     try:
         return work()

@@ -5,7 +5,7 @@ from collections.abc import Callable, Coroutine, Iterable, Mapping
 from functools import partial, wraps
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Concatenate, ParamSpec, Self, TypeVar
+from typing import Any, Concatenate, Self, TypeVar
 
 from exactlog.concurrency.cancellation import run_to_end
 from exactlog.core.config.broker_configs import BrokerConfig
@@ -17,11 +17,10 @@ from exactlog.testing.faults import Faults
 from exactlog.testing.security import Security
 from exactlog.testing.topic_records import TopicRecord
 
-P = ParamSpec("P")
 Result = TypeVar("Result")
 
 
-def _awaited(
+def _awaited[**P, Result](
     method: Callable[Concatenate[Broker, P], Result],
 ) -> Callable[Concatenate["AsyncBroker", P], Coroutine[Any, Any, Result]]:
     """Wrap a blocking method of `Broker` as a coroutine."""

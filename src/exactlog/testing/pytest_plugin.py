@@ -46,7 +46,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 @pytest.hookimpl(hookwrapper=True)  # a wrapper precedes pytest-django, which imports the settings in this hook
-def pytest_load_initial_conftests(early_config: pytest.Config) -> "Generator[None, Any, None]":
+def pytest_load_initial_conftests(early_config: pytest.Config) -> "Generator[None, Any]":
     finder = PlainImports()
     sys.meta_path.insert(0, finder)
     early_config.add_cleanup(partial(sys.meta_path.remove, finder))
@@ -167,7 +167,7 @@ def pytest_runtest_call(item: pytest.Item) -> None:
 
 
 @pytest.hookimpl(hookwrapper=True)
-def pytest_runtest_makereport(item: pytest.Item) -> "Generator[None, Any, None]":
+def pytest_runtest_makereport(item: pytest.Item) -> "Generator[None, Any]":
     """Add the brokers' state and a sweep's events to a failed test's report, and skip a case that tested nothing."""
     outcome = yield
     report: pytest.TestReport = outcome.get_result()

@@ -98,7 +98,7 @@ class WireSession:
             return None
         try:
             response = reply(self._receive())
-        except (OSError, EOFError):
+        except OSError, EOFError:
             self.drop()
             return None
         if response.error_code in {ErrorCode.NOT_COORDINATOR, ErrorCode.COORDINATOR_NOT_AVAILABLE}:

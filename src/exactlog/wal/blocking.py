@@ -207,7 +207,7 @@ class SyncWal:
         return self._loop
 
 
-def _flattened(lists: Generator[list[WalEntry[Any]], None, None]) -> Iterator[WalEntry[Any]]:
+def _flattened(lists: Generator[list[WalEntry[Any]]]) -> Iterator[WalEntry[Any]]:
     with closing(lists):
         for entries in lists:
             yield from entries

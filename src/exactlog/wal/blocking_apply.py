@@ -9,15 +9,13 @@ from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import Future
 from contextvars import Context, copy_context
 from copy import copy
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from exactlog.concurrency.blocking_loop import BlockingLoop
 from exactlog.wal.applier import check_apply, continued_in, remaining_work
 
-Result = TypeVar("Result")
 
-
-class BlockingApply(Generic[Result]):
+class BlockingApply[Result]:
     """One blocking write with a function."""
 
     def __init__(self, loop: BlockingLoop, apply: Callable[[Result], object]) -> None:

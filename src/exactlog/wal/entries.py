@@ -1,17 +1,14 @@
 """Result types of a region: entries, scan progress, statistics and clean-up results."""
 
 from collections.abc import Callable
-from typing import Generic, TypeVar
 
 from msgspec import Struct
 
 from exactlog.core.wal.cleaning import KeptBy
 from exactlog.core.wal.region_meta import Pin
 
-Payload = TypeVar("Payload")
 
-
-class WalEntry(Struct, Generic[Payload], frozen=True):
+class WalEntry[Payload](Struct, frozen=True):
     """An entry of a table.
 
     Attributes:

@@ -40,7 +40,7 @@ class MemoryBackend:
         found = self._topic(topic)
         return TopicBounds(found.start, found.end, found.end)
 
-    async def read(self, topic: str, start: int, end: int) -> AsyncGenerator[StoredRecord, None]:
+    async def read(self, topic: str, start: int, end: int) -> AsyncGenerator[StoredRecord]:
         """See `WalBackend`."""
         found = self._topic(topic)
         for offset in range(start, min(end, found.end)):

@@ -113,7 +113,7 @@ class WalBackend(Protocol):
     async def bounds(self, topic: str) -> TopicBounds:
         """Return a topic's offset range."""
 
-    def read(self, topic: str, start: int, end: int) -> AsyncGenerator[StoredRecord, None]:
+    def read(self, topic: str, start: int, end: int) -> AsyncGenerator[StoredRecord]:
         """Yield the committed records from `start` up to the exclusive `end`, waiting for open transactions.
 
         Raises:
@@ -138,7 +138,7 @@ class WalBackend(Protocol):
 class ListReader(Protocol):
     """An optional addition to `WalBackend` that makes reads several times faster."""
 
-    def read_lists(self, topic: str, start: int, end: int) -> AsyncGenerator[Sequence[Record], None]:
+    def read_lists(self, topic: str, start: int, end: int) -> AsyncGenerator[Sequence[Record]]:
         """Yield the records of `WalBackend.read` in lists that are not empty. Raises as `read`."""
 
 

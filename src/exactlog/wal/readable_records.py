@@ -14,7 +14,7 @@ OnDamage = Callable[[DamagedRecordsError], None]
 
 async def readable_records(
     backend: WalBackend, topic: str, start: int, end: int, *, on_damage: OnDamage
-) -> AsyncGenerator[Sequence[StoredRecord | Record], None]:
+) -> AsyncGenerator[Sequence[StoredRecord | Record]]:
     """Yield lists of the committed records from `start` up to the exclusive `end`, resuming after corruption.
 
     `on_damage` is called for each corrupt range, and raises to stop the read.
@@ -35,7 +35,7 @@ async def readable_records(
 
 async def _one_by_one(
     backend: WalBackend, topic: str, start: int, end: int
-) -> AsyncGenerator[Sequence[StoredRecord | Record], None]:
+) -> AsyncGenerator[Sequence[StoredRecord | Record]]:
     async with aclosing(backend.read(topic, start, end)) as records:
         async for record in records:
             yield (record,)

@@ -17,7 +17,7 @@ import asyncio
 import inspect
 import logging
 from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Mapping, Sequence
-from typing import Generic, TypeVar, cast
+from typing import cast
 
 from exactlog.client.arguments import check_collection, check_integer, check_ordered_items
 from exactlog.concurrency.held_tasks import start_task
@@ -43,10 +43,8 @@ from exactlog.wal.write_queue import WriteQueue
 
 _log = logging.getLogger(__name__)
 
-Payload = TypeVar("Payload")
 
-
-class Region(Generic[Payload]):
+class Region[Payload]:
     """An open region. Many tasks may call its methods concurrently.
 
     Attributes:
@@ -207,7 +205,7 @@ class Region(Generic[Payload]):
         known = self._meta.tables.get(table)
         return 0 if known is None else known.last_sequence
 
-    def read(self, table: int, start: Bound = Min, end: Bound = Max) -> AsyncGenerator[WalEntry[Payload], None]:
+    def read(self, table: int, start: Bound = Min, end: Bound = Max) -> AsyncGenerator[WalEntry[Payload]]:
         """Yield a table's unmarked entries between two bounds, in order.
 
         Raises:
@@ -227,7 +225,7 @@ class Region(Generic[Payload]):
         *,
         batch_size: int = SCAN_BATCH_ENTRIES,
         on_progress: OnProgress | None = None,
-    ) -> AsyncGenerator[WalEntry[Payload], None]:
+    ) -> AsyncGenerator[WalEntry[Payload]]:
         """Yield all unmarked entries in write order. A database replays these at startup.
 
         A clean-up keeps the entries that an open scan has yet to read. Leaving the loop ends the scan, and `aclose()`
@@ -253,13 +251,13 @@ class Region(Generic[Payload]):
         *,
         batch_size: int = SCAN_BATCH_ENTRIES,
         on_progress: OnProgress | None = None,
-    ) -> AsyncGenerator[list[WalEntry[Payload]], None]:
+    ) -> AsyncGenerator[list[WalEntry[Payload]]]:
         """Yield the entries of `scan` in lists of at most `batch_size`."""
         self._check_open()
         tables, size = _check_scan(tables, on_progress), check_batch_size(batch_size)
         return self._reader.scan_batches(tables, batch_size=size, on_progress=on_progress)
 
-    def _scan_fetches(self, tables: Collection[int] | None) -> AsyncGenerator[list[WalEntry[Payload]], None]:
+    def _scan_fetches(self, tables: Collection[int] | None) -> AsyncGenerator[list[WalEntry[Payload]]]:
         """Serve the blocking `scan`, which then changes threads only once for each fetch."""
         self._check_open()
         return self._reader.scan_fetches(_check_scan(tables, None))

@@ -4,7 +4,7 @@ import asyncio
 import itertools
 from collections.abc import AsyncGenerator, Collection, Iterator, Sequence
 from contextlib import aclosing
-from typing import Final, Generic, TypeVar, cast
+from typing import Final, cast
 
 from msgspec import Struct
 
@@ -21,8 +21,6 @@ from exactlog.wal.log_check import LogCheck
 from exactlog.wal.ports import BytesCodec, PayloadCodec, StoredRecord, WalBackend
 from exactlog.wal.readable_records import readable_records, reject_unless_skipped
 from exactlog.wal.region_opening import trimmed
-
-Payload = TypeVar("Payload")
 
 _STALL_S: Final = 5.0
 """After this long without a record, a read checks whether the log still reaches its end. The time then doubles."""
@@ -46,7 +44,7 @@ class _Scan(Struct):
             )
 
 
-class RegionReader(Generic[Payload]):
+class RegionReader[Payload]:
     """Runs the reads of one region, and tracks their positions so that a clean-up does not overtake them."""
 
     def __init__(
@@ -70,7 +68,7 @@ class RegionReader(Generic[Payload]):
         """The positions of the open reads, in ascending order."""
         return tuple(sorted(live.offset for live in self._open_reads))
 
-    async def read(self, table: int, sequences: SequenceRange) -> AsyncGenerator[WalEntry[Payload], None]:
+    async def read(self, table: int, sequences: SequenceRange) -> AsyncGenerator[WalEntry[Payload]]:
         """Yield a table's unmarked entries in this sequence range, in order."""
         meta = self._meta.table(table)
         start = meta.seq_offset_mapping.offset_from(max(sequences.first, meta.latest_mark_deleted))
@@ -91,7 +89,7 @@ class RegionReader(Generic[Payload]):
 
     async def scan(
         self, tables: Collection[int] | None, *, every: int, on_progress: OnProgress | None
-    ) -> AsyncGenerator[WalEntry[Payload], None]:
+    ) -> AsyncGenerator[WalEntry[Payload]]:
         """Yield the unmarked entries of some or all tables in write order, up to the end of the log at the start."""
         scan = self._new_scan(tables, on_progress)
         async with aclosing(self._scanned(scan)) as parts:
@@ -105,7 +103,7 @@ class RegionReader(Generic[Payload]):
 
     async def scan_batches(
         self, tables: Collection[int] | None, *, batch_size: int, on_progress: OnProgress | None
-    ) -> AsyncGenerator[list[WalEntry[Payload]], None]:
+    ) -> AsyncGenerator[list[WalEntry[Payload]]]:
         """Yield the entries of `scan` in lists of at most `batch_size`."""
         scan = self._new_scan(tables, on_progress)
         batch: list[WalEntry[Payload]] = []
@@ -123,7 +121,7 @@ class RegionReader(Generic[Payload]):
         if batch:
             yield batch
 
-    async def scan_fetches(self, tables: Collection[int] | None) -> AsyncGenerator[list[WalEntry[Payload]], None]:
+    async def scan_fetches(self, tables: Collection[int] | None) -> AsyncGenerator[list[WalEntry[Payload]]]:
         """Yield the entries of `scan` in one list for each fetch. An error follows the entries before it."""
         scan = self._new_scan(tables, None)
         async with aclosing(self._records_for(scan.live, scan.end)) as lists:
@@ -147,13 +145,13 @@ class RegionReader(Generic[Payload]):
         due = {int(table): known[table].last_sequence for table in wanted if table in known}
         return _Scan(EntryScan(meta, due, offset=meta.safe_delete_offset), meta.high_watermark, on_progress)
 
-    async def _scanned(self, scan: _Scan) -> AsyncGenerator[Iterator[WalEntry[Payload]], None]:
+    async def _scanned(self, scan: _Scan) -> AsyncGenerator[Iterator[WalEntry[Payload]]]:
         async with aclosing(self._records_for(scan.live, scan.end)) as lists:
             async for records in lists:
                 entries = scan.live.entries(records, WalEntry)
                 yield cast("Iterator[WalEntry[Payload]]", entries) if self._is_raw else map(self._decoded, entries)
 
-    async def _records_for(self, live: EntryScan, end: int) -> AsyncGenerator[Sequence[StoredRecord | Record], None]:
+    async def _records_for(self, live: EntryScan, end: int) -> AsyncGenerator[Sequence[StoredRecord | Record]]:
         """Yield the records of a read. Pass all of each list through `live` before requesting the next."""
         self._open_reads.add(live)
         try:
@@ -166,7 +164,7 @@ class RegionReader(Generic[Payload]):
         finally:
             self._open_reads.remove(live)
 
-    async def _verified_records(self, start: int, end: int) -> AsyncGenerator[Sequence[StoredRecord | Record], None]:
+    async def _verified_records(self, start: int, end: int) -> AsyncGenerator[Sequence[StoredRecord | Record]]:
         """Yield the records of a range, provided that they come from the log that the metadata describes."""
         reject, stall_s = reject_unless_skipped(self._topics.region, self._meta.skipped_offsets), _STALL_S
         if start >= end:
@@ -188,7 +186,7 @@ class RegionReader(Generic[Payload]):
                         yield records
             except TimeoutError:  # a fetch waits forever at the end of a log that has become shorter
                 stall_s *= 2
-            except (KafkaError, LogChangedError, NotFoundError):
+            except KafkaError, LogChangedError, NotFoundError:
                 await self._log_check.verify()  # its error names the cause
                 raise
 

@@ -6,7 +6,7 @@ import logging
 from collections import defaultdict
 from collections.abc import Collection, Mapping
 from numbers import Real
-from typing import Any, Generic, Self, TypeVar, overload
+from typing import Any, Self, overload
 
 from msgspec.structs import replace
 
@@ -44,13 +44,12 @@ from exactlog.wal.region_opening import (
 
 _log = logging.getLogger(__name__)
 
-Payload = TypeVar("Payload")
 
 NAMESPACE_DEFAULT = "wal"  # as in HoraeDB
 _NAME = "the write-ahead log"
 
 
-class Wal(Generic[Payload]):
+class Wal[Payload]:
     """A write-ahead log. Use it as `async with Wal.open(url, namespace="ts") as wal: ...`."""
 
     def __init__(

@@ -69,7 +69,7 @@ class Workload:
                 self._scheduler.sleep(self._chance.expovariate(8))
             self._publish()
             self._filesystem.sync_all()
-        except (OSError, DamageError):
+        except OSError, DamageError:
             if self._leader.replica.files.has_failed_read:  # as a broker with an offline partition does later
                 self._leader.resign()
             if not self._leader.is_closed:

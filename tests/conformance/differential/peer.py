@@ -160,7 +160,7 @@ class Peer:
             client.send(fitting(request, version), version, expects_response=False)
             client.ask(ApiVersionsRequest(), 0)
             form = "goes on"
-        except (ConnectionClosed, BrokenPipeError, ConnectionResetError):
+        except ConnectionClosed, BrokenPipeError, ConnectionResetError:
             form = CLOSED
             self._reconnect()
         self.take_down(APIS[request.api_key].name, form)

@@ -148,7 +148,7 @@ class AiokafkaFace:
         for client in reversed(self.open):
             try:
                 await client.stop()
-            except (ProducerFenced, asyncio.CancelledError):  # from a fenced producer, or a pending fetch retry
+            except ProducerFenced, asyncio.CancelledError:  # from a fenced producer, or a pending fetch retry
                 if asyncio.current_task().cancelling():
                     raise
                 connections = client.client if isinstance(client, AIOKafkaProducer) else client._client

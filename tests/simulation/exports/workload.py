@@ -194,7 +194,7 @@ class _Attempt:
                 table.run(SparkInProcess(), target=table.address, **scenario.arguments, **arguments)
         except ExactlogError as error:
             outcome, detail = error.code, error
-        except (Killed, KeyboardInterrupt):
+        except Killed, KeyboardInterrupt:
             if not self.is_disturbed:
                 raise
             outcome = self._fault

@@ -93,7 +93,7 @@ class Postgres(_Database):
         self.disconnect_workers()
         try:
             self._db.execute(f"BEGIN; SET LOCAL lock_timeout = 500; LOCK {', '.join(_TABLES)}")
-        except (psycopg.errors.LockNotAvailable, psycopg.errors.DeadlockDetected):
+        except psycopg.errors.LockNotAvailable, psycopg.errors.DeadlockDetected:
             self._db.execute("ROLLBACK")
             return False
         self.disconnect_workers()

@@ -63,7 +63,7 @@ def test_peer_that_reports_its_best_rate_is_compared_by_it_except_in_its_latency
     ours = side(50, 100, 200)
     rows = Row("rate", "", "txn/s", ours, peer), Row("latency", "", "ms", ours, peer, figures=(P99, P99))
 
-    rate, latency = map(summarize, rows, results_of(*rows, seconds=0).values())
+    rate, latency = map(summarize, rows, results_of(*rows, seconds=0).values(), strict=True)
 
     assert (rate.ours, rate.peer, rate.ratio, rate.spread) == (100, 50, 2, (1, 4))
     assert latency.peer == 2

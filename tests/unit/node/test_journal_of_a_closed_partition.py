@@ -34,7 +34,7 @@ def journal_of(broker):
         try:
             content = (directory / name).read_bytes()
             rounds = list(find_rounds(content, decode_file_header(content, number=parse_journal_name(name))))
-        except (FileNotFoundError, DecodeError):  # the file was just deleted, or is being created
+        except FileNotFoundError, DecodeError:  # the file was just deleted, or is being created
             return journal_of(broker)
         for found in rounds:
             partitions |= {partition.directory for partition in found.round.partitions}

@@ -1,7 +1,7 @@
 """The interface between a coordinator's pure state machine and the shard runner."""
 
 from collections.abc import Hashable, Iterable
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from exactlog.core.model.decisions import CoordinatorRecord, Decision, Waiter
 from exactlog.core.model.ids import ProducerId
@@ -57,6 +57,3 @@ class Machine(Protocol):
 
     def pending_records(self, live: Iterable[CoordinatorRecord], /) -> Iterable[tuple[ProducerId, CoordinatorRecord]]:
         """Return the records of open transactions that must be repeated after these live records."""
-
-
-AnyMachine = TypeVar("AnyMachine", bound=Machine)

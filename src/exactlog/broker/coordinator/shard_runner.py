@@ -13,11 +13,11 @@ import logging
 from collections import deque
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from functools import partial
-from typing import Final, Generic
+from typing import Final
 
 from exactlog.broker.coordinator.loading import LoadedLog
 from exactlog.broker.coordinator.log_rewrite import NO_PRODUCER, LogRewrite
-from exactlog.broker.coordinator.machine import AnyMachine
+from exactlog.broker.coordinator.machine import Machine
 from exactlog.broker.coordinator.pending_records import (
     DecidedRecord,
     KeepAllBuffer,
@@ -65,7 +65,7 @@ def expect_no_effect(effect: Effect) -> None:
     raise InvariantError(f"no handler for effect {effect!r}")
 
 
-class ShardRunner(Generic[AnyMachine]):
+class ShardRunner[AnyMachine: Machine]:
     """Runs one loaded shard. Used only on the event loop.
 
     Args:

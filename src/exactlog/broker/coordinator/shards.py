@@ -8,13 +8,13 @@ import asyncio
 import logging
 from collections.abc import Callable
 from functools import partial
-from typing import Final, Generic
+from typing import Final
 from uuid import UUID
 
 from msgspec import Struct
 
 from exactlog.broker.coordinator.loading import load_shard
-from exactlog.broker.coordinator.machine import AnyMachine
+from exactlog.broker.coordinator.machine import Machine
 from exactlog.broker.coordinator.pending_records import KeepAllBuffer, RecordBuffer
 from exactlog.broker.coordinator.shard_runner import ShardRunner, expect_no_effect
 from exactlog.broker.timers import Timers
@@ -48,7 +48,7 @@ It equals the default `check_interval_ms`.
 """
 
 
-class LoadedShards(Struct, Generic[AnyMachine]):
+class LoadedShards[AnyMachine: Machine](Struct):
     """The result of loading all shards of a coordinator."""
 
     runners: list[ShardRunner[AnyMachine]]
@@ -56,7 +56,7 @@ class LoadedShards(Struct, Generic[AnyMachine]):
     """The error for each partition index whose shard is unavailable. See `Shards.load`."""
 
 
-class Shards(Generic[AnyMachine]):
+class Shards[AnyMachine: Machine]:
     """The shards of one coordinator. Used only on the event loop.
 
     Args:

@@ -7,7 +7,7 @@ from typing import Any, TypeAlias
 from msgspec import Struct
 
 from exactlog.broker.coordinator.groups import Runner
-from exactlog.broker.coordinator.machine import AnyMachine
+from exactlog.broker.coordinator.machine import Machine
 from exactlog.broker.coordinator.shard_runner import ShardRunner
 from exactlog.broker.coordinator.shards import Shards
 from exactlog.broker.request_context import RequestContext
@@ -19,7 +19,7 @@ from exactlog.core.model.error_code import ErrorCode
 Later: TypeAlias = Coroutine[None, None, None] | None
 """A coroutine that the caller must await, or None if the request was already submitted."""
 
-Decide = Callable[[AnyMachine, Waiter, int], Decision]
+type Decide[AnyMachine: Machine] = Callable[[AnyMachine, Waiter, int], Decision]
 """Runs a request on a state machine, given the waiter and the time in milliseconds since 1970."""
 
 
@@ -44,7 +44,9 @@ def submit_to_group(group_id: str, context: RequestContext, decide: Decide[Group
     return submit_to_shard(context.broker.groups, group_id, decide, waiter)
 
 
-def submit_to_shard(shards: Shards[AnyMachine], key: str, decide: Decide[AnyMachine], waiter: Waiter) -> Later:
+def submit_to_shard[AnyMachine: Machine](
+    shards: Shards[AnyMachine], key: str, decide: Decide[AnyMachine], waiter: Waiter
+) -> Later:
     """Submit a request to the shard that owns `key`. If the shard is not loaded, return a coroutine that does so."""
     runner = shards.find(key)
     if runner is None:
@@ -53,7 +55,9 @@ def submit_to_shard(shards: Shards[AnyMachine], key: str, decide: Decide[AnyMach
     return None
 
 
-async def _submit_when_loaded(shards: Shards[AnyMachine], key: str, decide: Decide[AnyMachine], waiter: Waiter) -> None:
+async def _submit_when_loaded[AnyMachine: Machine](
+    shards: Shards[AnyMachine], key: str, decide: Decide[AnyMachine], waiter: Waiter
+) -> None:
     runner = await shards.load(key)
     if isinstance(runner, ErrorCode):
         waiter.fail(runner)
@@ -120,7 +124,9 @@ def read_latest(runner: Runner, read: Callable[[GroupShard], Struct], waiter: Wa
     runner.decide(lambda shard, _: Decision(responses=(PendingResponse(waiter, read(shard)),)), request_waiter=waiter)
 
 
-def read_when_committed(runner: ShardRunner[AnyMachine], read: Callable[[AnyMachine], Struct], waiter: Waiter) -> None:
+def read_when_committed[AnyMachine: Machine](
+    runner: ShardRunner[AnyMachine], read: Callable[[AnyMachine], Struct], waiter: Waiter
+) -> None:
     """Wait until all earlier writes are committed, then read the committed state."""
 
     def on_committed(error: ErrorCode) -> None:

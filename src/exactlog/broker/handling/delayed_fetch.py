@@ -79,7 +79,7 @@ class DelayedFetch:
             return 1
         try:
             return committed.bytes_between(watched.end_offset, committed.last_stable_offset)
-        except (DamageError, OSError):
+        except DamageError, OSError:
             return self._bytes_wanted
 
     def _complete(self) -> None:

@@ -224,7 +224,7 @@ def leader_after(*errors: ErrorCode) -> LeaderIdAndEpoch:
     return LeaderIdAndEpoch()
 
 
-def by_topic_id(
+def by_topic_id[Entry](
     partition_ids: Iterable[PartitionId], describe: Callable[[PartitionId], Entry]
 ) -> dict[UUID, list[Entry]]:
     """Build the partitions' response entries, grouped by topic."""

@@ -164,7 +164,7 @@ def _signing_key(entry: dict[str, Any]) -> SigningKey | None:
             name for name in _ALGORITHMS[entry["kty"], entry.get("crv")] if entry.get("alg") in {None, name}
         )
         key = jwk.import_key({name: entry[name] for name in ("kty", "crv", "n", "e", "x", "y") if name in entry})
-    except (JoseError, KeyError, TypeError, ValueError):
+    except JoseError, KeyError, TypeError, ValueError:
         return None
     if not algorithms or entry.get("use", "sig") != "sig":
         return None

@@ -58,7 +58,7 @@ class Prefetches:
                 records, count = verify_batches(committed.segments, start, read, count_max=_BATCHES_MAX)
                 if not count or len(records) < len(read) or _end_of(committed, start, records) >= end_offset:
                     return
-        except (CacheMissError, DamageError, OSError):  # the fetch of that range loads it, or reports the error
+        except CacheMissError, DamageError, OSError:  # the fetch of that range loads it, or reports the error
             return
         expiry = asyncio.get_running_loop().call_later(KEPT_S, self._remove, (committed, start))
         self._ready[committed, start] = Prefetch(records, count, bytes_max, committed.table.version, expiry)

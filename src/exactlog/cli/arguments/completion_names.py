@@ -61,6 +61,6 @@ def _complete(
 
     try:
         found = asyncio.run(ask())
-    except (ExactlogError, OSError):
+    except ExactlogError, OSError:
         return []  # an error message would garble the line being typed
     return [name for name in found if name.startswith(incomplete) and name.isprintable()]

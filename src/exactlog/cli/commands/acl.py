@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable
 from itertools import product
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import click
 from msgspec import Struct
@@ -27,8 +27,6 @@ from exactlog.core.security.acls import (
     PatternType,
     Permission,
 )
-
-Function = TypeVar("Function", bound=Callable[..., None])
 
 _COLUMNS: Final = ("principal", "permission", "operation", "resource_type", "resource", "pattern", "host")
 _OPERATIONS: Final = {
@@ -98,7 +96,7 @@ class _Selection(Struct, frozen=True):
         ]
 
 
-def _with_options(function: Function) -> Function:
+def _with_options[Function: Callable[..., None]](function: Function) -> Function:
     for option in reversed(_OPTIONS):
         function = option(function)
     return function

@@ -4,7 +4,7 @@ import asyncio
 import re
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing
-from typing import Final, TypeVar
+from typing import Final
 
 import click
 
@@ -25,8 +25,6 @@ from exactlog.core.wal.region_topics import REGION_MAX, RegionTopics
 from exactlog.wal.entries import RegionStats, ScanProgress, TableStats, WalEntry
 from exactlog.wal.region import Region
 from exactlog.wal.wal import NAMESPACE_DEFAULT, Wal
-
-Result = TypeVar("Result")
 
 _REGION_COLUMNS: Final = ("region", "data_topic", "meta_topic")
 _TABLE_COLUMNS: Final = (
@@ -269,7 +267,7 @@ def _require_confirmation(*, yes: bool, region: int) -> None:
         )
 
 
-def _run(settings: Settings, namespace: str, work: Callable[[Wal[bytes]], Awaitable[Result]]) -> Result:
+def _run[Result](settings: Settings, namespace: str, work: Callable[[Wal[bytes]], Awaitable[Result]]) -> Result:
     """Open the WAL on the configured broker, and return the result of `work`."""
 
     async def run() -> Result:

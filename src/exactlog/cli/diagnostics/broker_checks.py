@@ -57,7 +57,7 @@ async def _lacks_signing_keys(address: Address, settings: ClientSettings) -> boo
     anonymous = replace(settings, properties=ClientProperties(settings.properties).without_login())
     try:
         connection = await WireConnection.open(address, anonymous)
-    except (AuthenticationError, UnavailableError, DecodeError):  # the caller reports why it cannot connect
+    except AuthenticationError, UnavailableError, DecodeError:  # the caller reports why it cannot connect
         return False
     await connection.close()
     return connection.versions.lacks_signing_keys
@@ -122,7 +122,7 @@ async def _member_report(client: Client) -> Report | None:
     """Return the state of an exactlog cluster, or None if the broker does not report one to this user."""
     try:
         cluster_id, content = await client.describe_members()
-    except (KafkaError, UnsupportedError):
+    except KafkaError, UnsupportedError:
         return None
     return report_of_leader(cluster_id, content) if content else None
 

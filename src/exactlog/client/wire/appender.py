@@ -126,7 +126,7 @@ class WireAppender:
             connection.versions.check_feature(APPEND_FEATURE, level=APPEND_FEATURE_LEVEL)
             try:
                 return self._outcome(await self._send(connection, metadata, append), append)
-            except (KafkaError, UnsupportedError, EncodeError):
+            except KafkaError, UnsupportedError, EncodeError:
                 raise  # rejected, or never sent
             except BaseException as error:  # including cancellation
                 may_be_appended = True

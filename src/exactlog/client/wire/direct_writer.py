@@ -203,7 +203,7 @@ class WireDirectWriter:
                 at_least=_FIRST_VERSION_WITH_TAGS,
                 transactional_id=self._transactional_id,
             )
-        except (KafkaError, UnsupportedError, EncodeError):  # it was never sent
+        except KafkaError, UnsupportedError, EncodeError:  # it was never sent
             append.may_be_appended = conditions.is_retry
             raise
         except UnavailableError:
@@ -226,7 +226,7 @@ class WireDirectWriter:
                 ends={topic_partition: Offset(end)},
                 isolation=IsolationLevel.READ_UNCOMMITTED,
             )
-            async with aclosing(cast("AsyncGenerator[object, None]", records)):
+            async with aclosing(cast("AsyncGenerator[object]", records)):
                 async for found in records:
                     if (found.batch.producer_id, found.batch.base_sequence) == ours:
                         stored.append(found.record)

@@ -1,7 +1,6 @@
 """Collects groups or transactions, which each broker lists only for the coordinators that it runs."""
 
 from collections.abc import Awaitable, Callable, Iterable
-from typing import TypeVar
 
 from exactlog.client.wire.cluster import Cluster
 from exactlog.client.wire.connection import BrokerConnection
@@ -10,10 +9,8 @@ from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import BrokerId
 
-T = TypeVar("T")
 
-
-async def list_from_brokers(
+async def list_from_brokers[T](
     cluster: Cluster, state_topic: str, request: Callable[[BrokerConnection], Awaitable[T]]
 ) -> dict[BrokerId, T]:
     """Send a request to every broker, and return the results by broker id. The result is never partial.

@@ -1,14 +1,12 @@
 """Converts error codes in responses to exceptions."""
 
 from collections.abc import Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 from exactlog.core.model.authorization import ResourceType
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import DecodeError, KafkaError
 from exactlog.core.security.needs import Need
-
-Result = TypeVar("Result")
 
 _CAUSES: Final = {
     ErrorCode.NOT_ENOUGH_REPLICAS: "fewer replicas are in sync than min.insync.replicas requires",
@@ -71,7 +69,7 @@ def check(number: int, what: str, detail: str | None = None, *, needs: Sequence[
         raise rejection(number, what, detail, needs=needs)
 
 
-def single_result(results: Sequence[Result], what: str) -> Result:
+def single_result[Result](results: Sequence[Result], what: str) -> Result:
     """Return the result of a request for one item. Raise `DecodeError` if there is not exactly one."""
     if len(results) != 1:
         raise DecodeError(f"{what}: the broker returned {len(results)} results instead of one")

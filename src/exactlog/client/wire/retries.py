@@ -4,13 +4,11 @@ import asyncio
 from asyncio.tasks import sleep
 from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from exactlog.client.ports import ClientSettings, NoBrokerError
 from exactlog.core.model.backoff import Backoff
 from exactlog.core.model.errors import ExactlogError, UnavailableError
-
-Result = TypeVar("Result")
 
 _REASONS_MAX: Final = 4
 
@@ -29,7 +27,7 @@ class Progress:
             self.on_advance()
 
 
-async def retry(
+async def retry[Result](
     what: str, attempt: Callable[[], Awaitable[Result]], settings: ClientSettings, progress: Progress | None = None
 ) -> Result:
     """Return the result of the first successful attempt.
@@ -64,7 +62,7 @@ async def retry(
         raise errors.gave_up(what, settings) from (errors.last or timeout)
 
 
-async def retry_from_first_failure(
+async def retry_from_first_failure[Result](
     what: str, attempt: Callable[[], Awaitable[Result]], settings: ClientSettings
 ) -> Result:
     """Retry as `retry` does, but never cancel an attempt, and start the deadline at the first failure."""

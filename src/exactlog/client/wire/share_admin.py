@@ -2,7 +2,7 @@
 
 import logging
 from collections.abc import Iterable, Mapping
-from typing import Final, TypeVar
+from typing import Final
 
 from exactlog.client.groups import FailedJobs, GroupDescription, GroupMember, ShareOffset
 from exactlog.client.wire.coordinators import Coordinators
@@ -46,7 +46,6 @@ from exactlog.core.security.needs import on_group, on_topic
 
 _log = logging.getLogger(__name__)
 
-Response = TypeVar("Response", bound=Message)
 
 NO_SUCH_GROUP: Final = frozenset(
     {ErrorCode.GROUP_ID_NOT_FOUND, ErrorCode.INVALID_GROUP_ID, ErrorCode.UNSUPPORTED_VERSION}
@@ -210,7 +209,9 @@ async def write_group_settings(
     coordinators.check(group_id, result.error_code, what, result.error_message, needs=needs)
 
 
-async def _send(coordinators: Coordinators, group_id: str, request: Message, response: type[Response]) -> Response:
+async def _send[Response: Message](
+    coordinators: Coordinators, group_id: str, request: Message, response: type[Response]
+) -> Response:
     connection = await coordinators.connection(group_id)
     version = connection.versions.pick(ApiKey(request.api_key))
     return await coordinators.request(group_id, request, response, version=version)

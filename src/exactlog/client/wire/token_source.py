@@ -84,7 +84,7 @@ class TokenSource:
             raise UnavailableError(f"cannot get a token from {self._url}: status {status}")
         try:
             grant = msgspec.json.decode(content, type=prepared(_Grant), strict=False)
-        except (msgspec.DecodeError, UnicodeDecodeError):
+        except msgspec.DecodeError, UnicodeDecodeError:
             grant = _Grant("")
         if status != HTTPStatus.OK or not re.fullmatch(TOKEN_SYNTAX, grant.access_token):
             code = _ERROR_CODE.search(content)

@@ -43,7 +43,7 @@ def remove_path(filesystem: Filesystem, path: str) -> None:
     """Remove a file or a directory tree. A symbolic link is not followed."""
     try:
         filesystem.remove(path)
-    except (IsADirectoryError, FileNotFoundError, PermissionError):  # how `remove` can report a directory
+    except IsADirectoryError, FileNotFoundError, PermissionError:  # how `remove` can report a directory
         remove_tree(filesystem, path)
 
 

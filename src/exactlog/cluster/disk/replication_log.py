@@ -288,5 +288,5 @@ class ReplicationLog:
         """Return when a file was started, which is when the previous one ended. An unreadable file counts as old."""
         try:
             return decode_log_header(self._read_file(first, HEADER_BYTES, 0)).created_ms
-        except (FileNotFoundError, DamageError):
+        except FileNotFoundError, DamageError:
             return 0

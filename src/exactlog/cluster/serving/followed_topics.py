@@ -126,7 +126,7 @@ class FollowedTopics(TopicRegistry):
             feed.has_changed.clear()
             try:
                 versions = await self._on_thread(lambda: published.read_new(versions_max=_VERSIONS_PER_READ_MAX))
-            except (DamageError, OSError):  # retention may have overtaken this reader; corruption fails the load too
+            except DamageError, OSError:  # retention may have overtaken this reader; corruption fails the load too
                 return
             if versions is None:
                 return
@@ -151,7 +151,7 @@ class FollowedTopics(TopicRegistry):
         for _ in range(_LOAD_ATTEMPTS - 1):
             try:
                 return await self._on_thread(load)
-            except (DamageError, OSError):
+            except DamageError, OSError:
                 continue
         return await self._on_thread(load)
 

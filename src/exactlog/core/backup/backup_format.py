@@ -17,7 +17,7 @@ of files. Every reference is an `Extent` with a checksum. See docs/formats/backu
 import re
 import struct
 from collections.abc import Iterator, Mapping
-from typing import Annotated, Final, TypeVar
+from typing import Annotated, Final
 from uuid import UUID
 
 import crc32c
@@ -31,8 +31,6 @@ from exactlog.core.deltalog.wrong_times import TimeRange
 from exactlog.core.model.errors import DecodeError
 from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.type_preparation import prepared
-
-T = TypeVar("T")
 
 FORMAT_VERSION: Final = 3
 """Format 2 adds compressed extents, and partitions that list only their changes since a base. 3 is an archive."""
@@ -309,7 +307,7 @@ def encode_document(document: Struct) -> bytes:
     return compress(Compression.ZSTD, msgspec.json.encode(document, order="deterministic"))
 
 
-def decode_document(content: bytes, kind: type[T]) -> T:
+def decode_document[T](content: bytes, kind: type[T]) -> T:
     """Decode the result of `encode_document`. Raises `DecodeError`."""
     try:
         return msgspec.json.decode(_decompress(content), type=prepared(kind))

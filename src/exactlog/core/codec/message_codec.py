@@ -8,7 +8,7 @@ returns the end offset of the message. As in Kafka, trailing bytes are ignored.
 """
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from exactlog.core.codec.decoder_source import write_decoder
 from exactlog.core.codec.encoder_source import write_encoder
@@ -16,13 +16,11 @@ from exactlog.core.codec.message_schema import Message, versions_of
 from exactlog.core.codec.wire_types import Buffer
 from exactlog.core.model.errors import DecodeError, EncodeError
 
-M = TypeVar("M", bound=Message)
-
 _decoders: dict[tuple[type[Message], int, bool, int | None], Callable[..., tuple[Any, int]]] = {}
 _encoders: dict[tuple[type[Message], int], Callable[[Any], list[Buffer]]] = {}
 
 
-def decode(message: type[M], version: int, buffer: Buffer, offset: int = 0) -> M:
+def decode[M: Message](message: type[M], version: int, buffer: Buffer, offset: int = 0) -> M:
     """Decode the message that starts at `offset`.
 
     Record fields are slices of `buffer`. All other values are copies.
@@ -53,7 +51,9 @@ def encode_bytes(message: Message, version: int) -> bytes:
     return b"".join(encode(message, version))
 
 
-def decoder(message: type[M], version: int, *, entries_max: int | None = None) -> Callable[..., tuple[M, int]]:
+def decoder[M: Message](
+    message: type[M], version: int, *, entries_max: int | None = None
+) -> Callable[..., tuple[M, int]]:
     """Return the compiled decoder, which maps `(buffer, offset)` to the message and its end offset.
 
     The decoder raises `RequestLimitError` for a message with more than `entries_max` array entries and tagged fields.
@@ -68,7 +68,7 @@ def decoder(message: type[M], version: int, *, entries_max: int | None = None) -
         return _compile_decoder(message, version, entries_max, from_view=False)
 
 
-def encoder(message: type[M], version: int) -> Callable[[M], list[Buffer]]:
+def encoder[M: Message](message: type[M], version: int) -> Callable[[M], list[Buffer]]:
     """Return the compiled encoder, which maps a message to its parts.
 
     Raises:
@@ -80,7 +80,7 @@ def encoder(message: type[M], version: int) -> Callable[[M], list[Buffer]]:
         return _compile_encoder(message, version)
 
 
-def _compile_decoder(
+def _compile_decoder[M: Message](
     message: type[M], version: int, entries_max: int | None, *, from_view: bool
 ) -> Callable[..., tuple[M, int]]:
     if version not in versions_of(message):
@@ -100,7 +100,7 @@ def _compile_decoder(
     return compiled
 
 
-def _compile_encoder(message: type[M], version: int) -> Callable[[M], list[Buffer]]:
+def _compile_encoder[M: Message](message: type[M], version: int) -> Callable[[M], list[Buffer]]:
     if version not in versions_of(message):
         raise EncodeError(f"{message.__name__} has no version {version}; its versions are {message.versions}")
     source, namespace = write_encoder(message, version)

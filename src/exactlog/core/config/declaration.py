@@ -5,7 +5,7 @@
 The field gives the key its name (`flush.interval.ms`) and type. A `Literal` type also gives the valid values.
 """
 
-from typing import Annotated, Any, Final, Literal, TypeVar, cast, get_args, get_origin
+from typing import Annotated, Any, Final, Literal, cast, get_args, get_origin
 
 from msgspec import StructMeta
 
@@ -14,7 +14,6 @@ from exactlog.core.config.definition import ConfigKey, ConfigType, ConfigValue, 
 Long = Annotated[int, "64 bits, where a plain int has 32"]
 Password = Annotated[str, "never shown"]
 
-_Value = TypeVar("_Value", bound=ConfigValue)
 _TYPES: Final[dict[object, ConfigType]] = {
     bool: ConfigType.BOOLEAN,
     int: ConfigType.INT,
@@ -30,9 +29,11 @@ class _Declaration(dict[str, Any]):
     """The arguments of a `ConfigKey`, without those that its field gives."""
 
 
-def setting(default: _Value, documentation: str, valid: ValidValues | None = None, **options: object) -> _Value:
+def setting[Value: ConfigValue](
+    default: Value, documentation: str, valid: ValidValues | None = None, **options: object
+) -> Value:
     """Declare a field as a setting. `options` are attributes of `ConfigKey`; a key with underscores needs `name`."""
-    return cast("_Value", _Declaration(options, default=default, documentation=documentation, valid=valid))
+    return cast("Value", _Declaration(options, default=default, documentation=documentation, valid=valid))
 
 
 class SettingsMeta(StructMeta):

@@ -12,7 +12,7 @@ rewrite by an older one. Files without unknown keys, the common case, are encode
 
 import re
 from collections.abc import Mapping
-from typing import Annotated, ClassVar, Final, TypeVar
+from typing import Annotated, ClassVar, Final
 
 import msgspec
 from crc32c import crc32c
@@ -43,7 +43,6 @@ class JsonObject(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     unknown: dict[str, object] | UnsetType = msgspec.field(default=UNSET, name=_UNKNOWN_KEY)
 
 
-_Document = TypeVar("_Document", bound=JsonObject)
 _encode: Final = msgspec.json.Encoder().encode
 _decode_untyped: Final = msgspec.json.Decoder().decode
 
@@ -69,9 +68,9 @@ def encode_document(value: JsonObject) -> bytes:
     return _encode(flat) + b"\n"
 
 
-def decode_document(
-    document: bytes, decoder: msgspec.json.Decoder[_Document], layout: type[_Document], *, path_hint: str
-) -> _Document:
+def decode_document[Document: JsonObject](
+    document: bytes, decoder: msgspec.json.Decoder[Document], layout: type[Document], *, path_hint: str
+) -> Document:
     """Decode a document and verify its checksum.
 
     Args:
@@ -87,7 +86,7 @@ def decode_document(
         value = decoder.decode(document)
         if encode_document(value) == document:
             return value
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         pass  # the slow path reports the error
     try:
         return _decode_non_canonical(document, layout, path_hint=path_hint)
@@ -95,7 +94,7 @@ def decode_document(
         raise DamageError(f"{path_hint}: nested too deeply") from error
 
 
-def _decode_non_canonical(document: bytes, layout: type[_Document], *, path_hint: str) -> _Document:
+def _decode_non_canonical[Document: JsonObject](document: bytes, layout: type[Document], *, path_hint: str) -> Document:
     if not document:
         raise DamageError(f"{path_hint}: the file is empty")
     try:

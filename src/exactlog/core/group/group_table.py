@@ -8,7 +8,7 @@ by itself, also a log of an older release. Only a rewrite drops the markers, so 
 
 from collections.abc import Iterator, Mapping
 from types import MappingProxyType
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -19,9 +19,6 @@ from exactlog.core.group.pending_offsets import PendingOffsets
 from exactlog.core.group.requests import NO_EXPIRY, CommittedOffset
 from exactlog.core.model.decisions import UnknownRecord
 from exactlog.core.model.ids import ProducerId, TopicPartition
-
-K = TypeVar("K")
-V = TypeVar("V")
 
 _NO_OFFSETS: Final[Mapping[TopicPartition, CommittedOffset]] = MappingProxyType({})
 
@@ -127,14 +124,14 @@ def _transactional(committed: CommittedOffset) -> CommittedOffset:
     return replace(committed, is_transactional=True, expire_timestamp_ms=NO_EXPIRY)
 
 
-def _put(values: dict[K, V], key: K, value: V | None) -> None:
+def _put[K, V](values: dict[K, V], key: K, value: V | None) -> None:
     if value is None:
         values.pop(key, None)
     else:
         values[key] = value
 
 
-def _current_items(values: Mapping[K, V]) -> Iterator[tuple[K, V]]:
+def _current_items[K, V](values: Mapping[K, V]) -> Iterator[tuple[K, V]]:
     """Iterate over a mapping that may change meanwhile. Keys that are added later are left out."""
     for key in list(values):
         if (value := values.get(key)) is not None:

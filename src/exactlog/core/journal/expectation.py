@@ -69,7 +69,7 @@ def expectation_of(expect: Expectation | int) -> Expectation:
     if expect is ANY:
         return ANY
     if isinstance(expect, Expectation):
-        if not all(map(isinstance, (expect.exists, expect.record_id), (bool | None, UUID | None))):
+        if not all(map(isinstance, (expect.exists, expect.record_id), (bool | None, UUID | None), strict=True)):
             raise JournalInputError(f"invalid {expect!r}: exists must be a bool and record_id a UUID")
         if expect.seq_nr is None:
             return expect

@@ -11,7 +11,7 @@ because erasing a journal does not reach them.
 """
 
 from collections.abc import Mapping
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 from msgspec import Struct
@@ -88,9 +88,6 @@ class _Versioned(Struct):
     version: int
 
 
-Entry = TypeVar("Entry", Header, FailedEvent, Progress, _Versioned)
-
-
 def position_key(partition: int) -> str:
     """Return the key of a partition's `Progress`."""
     return f"{_POSITION}{partition}"
@@ -155,7 +152,7 @@ def decode_set_aside(entries: Mapping[str, str]) -> list[FailedEvent]:
     return sorted(events, key=lambda event: (event.partition, event.offset, event.seq_nr))
 
 
-def _decode(text: str, kind: type[Entry]) -> Entry:
+def _decode[Entry: (Header, FailedEvent, Progress, _Versioned)](text: str, kind: type[Entry]) -> Entry:
     try:
         return msgspec.json.decode(text, type=prepared(kind))
     except msgspec.DecodeError as error:

@@ -20,7 +20,7 @@ responses with session id 0.
 
 from collections.abc import Callable, Iterable, Mapping
 from itertools import count
-from typing import Final, Generic, NamedTuple, TypeAlias, TypeVar
+from typing import Final, NamedTuple, TypeAlias, TypeVar
 from uuid import UUID
 
 from exactlog.core.model.error_code import ErrorCode
@@ -50,7 +50,7 @@ class SentOffsets(NamedTuple):
 NOTHING_SENT: Final = SentOffsets(-1, -1, -1)
 
 
-class SessionPartition(Generic[FetchParams]):
+class SessionPartition[FetchParams]:
     """One partition of a session.
 
     Attributes:
@@ -82,7 +82,7 @@ def _has_oversized_name(partitions: Iterable[PartitionKey]) -> bool:
     return any(isinstance(topic, str) and len(topic) > TOPIC_NAME_LENGTH_MAX for topic, _ in partitions)
 
 
-class FetchSession(Generic[FetchParams]):
+class FetchSession[FetchParams]:
     """One fetch session.
 
     Attributes:
@@ -147,7 +147,7 @@ class FetchSession(Generic[FetchParams]):
         return True
 
 
-class FetchSessions(Generic[FetchParams]):
+class FetchSessions[FetchParams]:
     """The broker's session cache, which limits both the sessions and their total number of partitions.
 
     Args:

@@ -102,7 +102,9 @@ class OffsetIndex:
 
     def encode(self, *, first_row: int = 0) -> bytes:
         """Encode the rows starting at `first_row`."""
-        return b"".join(map(_INDEX_ROW.pack, self._relative_offsets[first_row:], self._positions[first_row:]))
+        return b"".join(
+            map(_INDEX_ROW.pack, self._relative_offsets[first_row:], self._positions[first_row:], strict=False)
+        )
 
     @classmethod
     def decode(cls, rows: bytes) -> "OffsetIndex":
@@ -160,7 +162,9 @@ class TimeIndex:
 
     def encode(self, *, first_row: int = 0) -> bytes:
         """Encode the rows starting at `first_row`."""
-        return b"".join(map(_TIME_INDEX_ROW.pack, self._timestamps[first_row:], self._relative_offsets[first_row:]))
+        return b"".join(
+            map(_TIME_INDEX_ROW.pack, self._timestamps[first_row:], self._relative_offsets[first_row:], strict=False)
+        )
 
     @classmethod
     def decode(cls, rows: bytes) -> "TimeIndex":

@@ -5,7 +5,7 @@ from typing import Final
 
 
 class _Done:
-    def __await__(self) -> Generator[None, None, None]:
+    def __await__(self) -> Generator[None]:
         yield from ()
 
 

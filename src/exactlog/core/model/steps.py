@@ -12,7 +12,7 @@ T = TypeVar("T")
 Steps: TypeAlias = Generator[Callable[[], Any] | None, Any, T]
 
 
-def run_steps(steps: Steps[T]) -> T:
+def run_steps[T](steps: Steps[T]) -> T:
     """Run all steps in the calling thread, without pauses."""
     try:
         step = next(steps)

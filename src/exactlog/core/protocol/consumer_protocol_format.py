@@ -19,7 +19,7 @@ Source: Apache Kafka's ConsumerProtocol (KIP-429, KIP-792, KIP-881).
 import struct
 from collections import defaultdict
 from collections.abc import Iterable
-from typing import Annotated, Final, TypeVar
+from typing import Annotated, Final
 
 import msgspec
 
@@ -87,9 +87,6 @@ class Subscription(msgspec.Struct, frozen=True):
     rack_id: str | None = None
 
 
-_AnyMessage = TypeVar("_AnyMessage", bound=Message)
-
-
 def encode_subscription(topics: Iterable[str]) -> bytes:
     """Encode the JoinGroup metadata of a member that owns no partitions."""
     return _VERSION.pack(WRITTEN_VERSION) + encode_bytes(_SubscriptionMessage(topics=tuple(topics)), WRITTEN_VERSION)
@@ -148,7 +145,7 @@ def has_user_data(assignment: bytes) -> bool:
     return bool(assignment and _decode(_AssignmentMessage, assignment, "assignment")[0].user_data)
 
 
-def _decode(kind: type[_AnyMessage], blob: bytes, what: str) -> tuple[_AnyMessage, int]:
+def _decode[AnyMessage: Message](kind: type[AnyMessage], blob: bytes, what: str) -> tuple[AnyMessage, int]:
     version = _VERSION.unpack_from(blob)[0] if len(blob) >= _VERSION.size else -1
     if version < 0:
         raise DecodeError(

@@ -7,7 +7,7 @@ on a batch than on its record. mypyc compiles this module; the rules in `record_
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from crc32c import crc32c
 
@@ -26,12 +26,11 @@ from exactlog.core.record.record_scan import RecordCursor, build_records
 if TYPE_CHECKING:
     from mypy_extensions import i64
 
-T = TypeVar("T")
 
 _unpack_header: Final = HEADER.unpack_from
 
 
-def decode_plain_batches(
+def decode_plain_batches[T](
     content: bytes, start: int, end: int, build: Callable[..., T]
 ) -> tuple[list[T], int, int] | None:
     """Decode the batches from offset `start` up to the exclusive `end`, leaving out control batches.

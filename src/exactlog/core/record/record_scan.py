@@ -11,14 +11,13 @@ resumed.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Final, TypeVar, final
+from typing import TYPE_CHECKING, Final, final
 
 from exactlog.core.model.errors import DecodeError
 
 if TYPE_CHECKING:
     from mypy_extensions import i64
 
-T = TypeVar("T")
 
 IS_COMPILED: Final = not __file__.endswith(".py")
 
@@ -319,7 +318,7 @@ class RecordCheck:
             self.faults.append((int(cursor.index), kind, int(cursor.offset_delta), timestamp))
 
 
-def build_records(
+def build_records[T](
     cursor: RecordCursor, base_offset: int, base_timestamp: int, append_time_ms: int | None, build: Callable[..., T]
 ) -> Iterator[T]:
     """Yield `build(offset, timestamp_ms, key, value, headers)` for each record. Raises as `advance`."""

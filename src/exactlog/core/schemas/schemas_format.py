@@ -1,7 +1,7 @@
 """The records of the topic `_schemas`, which are those of Confluent's registry. See docs/formats/schemas_format.md."""
 
 import hashlib
-from typing import Annotated, Final, Literal, NamedTuple, TypeAlias, TypeVar, get_args
+from typing import Annotated, Final, Literal, NamedTuple, TypeAlias, get_args
 from uuid import UUID
 
 import msgspec
@@ -11,8 +11,6 @@ from exactlog.core.model.errors import DecodeError
 from exactlog.core.model.topic_name import SCHEMAS_TOPIC as SCHEMAS_TOPIC  # noqa: PLC0414  for the readers of the topic
 from exactlog.core.schemas.limits import ID_MAX
 from exactlog.type_preparation import prepared
-
-T = TypeVar("T")
 
 SchemaType: TypeAlias = Literal["AVRO", "JSON", "PROTOBUF"]
 Number: TypeAlias = Annotated[int, Meta(ge=0, le=ID_MAX)]
@@ -214,7 +212,7 @@ def _subject_key(kind: str, subject: str | None) -> bytes:
     return msgspec.json.encode({"keytype": kind, "subject": subject, "magic": 0})
 
 
-def _decode(content: bytes, kind: type[T]) -> T:
+def _decode[T](content: bytes, kind: type[T]) -> T:
     try:
         return msgspec.json.decode(content, type=prepared(kind))
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:

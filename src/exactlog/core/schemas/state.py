@@ -1,7 +1,7 @@
 """The registry's subjects, schemas and settings. Only replaying the records of `_schemas` changes them."""
 
 from collections.abc import Iterator
-from typing import Final, TypeAlias, TypeVar, assert_never
+from typing import Final, TypeAlias, assert_never
 from uuid import UUID
 
 from msgspec import Struct
@@ -22,7 +22,6 @@ from exactlog.core.schemas.schemas_format import (
     version_key,
 )
 
-Key = TypeVar("Key")
 VersionName: TypeAlias = tuple[str, int]
 
 DEFAULT_LEVEL: Final = "BACKWARD"
@@ -238,7 +237,7 @@ def _store(settings: dict[str | None, str], subject: str | None, value: str | No
         settings[subject] = value
 
 
-def _unlink(index: dict[Key, dict[VersionName, None]], key: Key, found: Version) -> None:
+def _unlink[Key](index: dict[Key, dict[VersionName, None]], key: Key, found: Version) -> None:
     del index[key][name_of(found)]
     if not index[key]:
         del index[key]

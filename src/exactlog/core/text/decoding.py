@@ -38,7 +38,7 @@ def check_encoding(name: str) -> str:
     try:
         "a".encode(name)  # unlike the lookup, this rejects codecs such as base64
         return codecs.lookup(name).name
-    except (LookupError, ValueError):
+    except LookupError, ValueError:
         raise InputError(f"{name!r} is not a known text encoding", hint="Examples: windows-1252, utf-16.") from None
 
 

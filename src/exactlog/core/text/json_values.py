@@ -89,7 +89,7 @@ class JsonSplitter:
             return []
         try:
             items = list(enumerate([msgspec.json.format(line, indent=-1) for line in lines], self._line))
-        except (msgspec.DecodeError, RecursionError):
+        except msgspec.DecodeError, RecursionError:
             return []
         self._text = ""
         self._line += len(lines)
@@ -138,7 +138,7 @@ class JsonSplitter:
         if self._arrays is Arrays.MULTILINE and self._is_first:
             try:
                 _end_of_value(self._text[self._position :].partition("\n")[0], 0)
-            except (json.JSONDecodeError, RecursionError):
+            except json.JSONDecodeError, RecursionError:
                 return True
         if self._arrays is Arrays.DOCUMENT:
             return self._is_first and _DOCUMENT_START.match(self._text, self._position) is not None

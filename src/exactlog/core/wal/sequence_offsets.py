@@ -60,7 +60,7 @@ class SequenceOffsets:
 
     def runs(self) -> tuple[Run, ...]:
         """Return the runs in order."""
-        return tuple(map(Run, self._sequences, self._offsets, self._lengths))
+        return tuple(map(Run, self._sequences, self._offsets, self._lengths, strict=True))
 
     def remember(self, sequence: int, offset: int, count: int = 1) -> None:
         """Add a run of `count` sequences from this offset on. Sequences at or below the last one are ignored."""

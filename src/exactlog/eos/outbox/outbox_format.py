@@ -3,7 +3,7 @@
 
 from collections.abc import Callable, Sequence
 from hashlib import sha256
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias
 
 import msgspec
 
@@ -60,9 +60,6 @@ class RelayState(msgspec.Struct, frozen=True):
     lease_ms: int = 0
 
 
-_Document = TypeVar("_Document", Mark, RelayState)
-
-
 def schema_statements(dialect: str) -> list[str]:
     """Return the statements that create whatever part of the schema is missing."""
     is_sqlite = dialect == "sqlite"
@@ -97,7 +94,7 @@ def encode(document: Mark | RelayState) -> str:
     return msgspec.json.encode(document).decode()
 
 
-def decode(kind: type[_Document], data: bytes | str, *, where: str) -> _Document:
+def decode[Document: (Mark, RelayState)](kind: type[Document], data: bytes | str, *, where: str) -> Document:
     """Raises `DecodeError` if the document is malformed, or has another format."""
     try:
         document = msgspec.json.decode(data, type=prepared(kind))

@@ -9,13 +9,10 @@ For the keys `a b a c`, the calls 0, 1 and 3 may start immediately, and call 2 w
 from collections import deque
 from dataclasses import dataclass
 from heapq import heappop, heappush
-from typing import Generic, TypeVar
-
-Item = TypeVar("Item")
 
 
 @dataclass(eq=False, slots=True)
-class Call(Generic[Item]):
+class Call[Item]:
     """The call for one record, including its retries.
 
     Attributes:
@@ -34,7 +31,7 @@ class Call(Generic[Item]):
     final_error: BaseException | None = None
 
 
-class CallOrder(Generic[Item]):
+class CallOrder[Item]:
     """A partition's calls from the oldest unfinished one on, and the sizes of their input and output."""
 
     def __init__(self) -> None:

@@ -115,7 +115,7 @@ def _describe_expiry(path: object) -> str | None:
     try:
         found = re.search(rb"-----BEGIN CERTIFICATE-----([^-]+)-----END", Path(str(path)).read_bytes())
         expires_at = inf if found is None else expiry_s(b64decode(found[1]))
-    except (OSError, ValueError, IndexError):
+    except OSError, ValueError, IndexError:
         return None
     if time() <= expires_at:
         return None

@@ -130,7 +130,7 @@ class ProcessingLoop:
         self._check_logs()
         try:
             is_commit_due = self._dispatcher.dispatch(is_after_abort=self._state is LoopState.ABORTED)
-        except (RecordFailedError, ForeignRetryError):
+        except RecordFailedError, ForeignRetryError:
             if self._drain(list(self._assignment)):
                 raise
             raise RestartNeededError("a transaction was aborted") from None

@@ -6,7 +6,7 @@ See docs/formats/processor_format.md.
 import re
 import zlib
 from collections.abc import Mapping
-from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
+from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgspec
 
@@ -150,10 +150,9 @@ def decode_first_positions(text: str) -> dict[PartitionKey, ReadPosition]:
     return {(topic, index): position for topic, index, position in row.positions}
 
 
-_SmallRow = TypeVar("_SmallRow", _LetterRow, _FirstPositionsRow)
-
-
-def _decode_row(text: str, layout: type[_SmallRow], subject: str) -> _SmallRow:
+def _decode_row[SmallRow: (_LetterRow, _FirstPositionsRow)](
+    text: str, layout: type[SmallRow], subject: str
+) -> SmallRow:
     try:
         row = msgspec.json.decode(text, type=prepared(layout))
     except msgspec.DecodeError as error:

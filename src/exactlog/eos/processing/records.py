@@ -99,7 +99,7 @@ def partition_of(record: Record) -> PartitionKey:
 def headers_of(record: Record) -> list[Header] | None:
     try:
         return record.headers()
-    except (SystemError, UnicodeDecodeError):  # confluent-kafka cannot return a name that is not UTF-8
+    except SystemError, UnicodeDecodeError:  # confluent-kafka cannot return a name that is not UTF-8
         record.set_headers([])
         return []
 

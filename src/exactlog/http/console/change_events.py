@@ -38,5 +38,5 @@ def _fields(content: bytes) -> dict[str, bytes]:
         return {
             name: bytes(value) for name, value in msgspec.json.decode(content, type=prepared(dict[str, Raw])).items()
         }
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         return {}

@@ -3,7 +3,7 @@
 import gc
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import cache, partial
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 from urllib.parse import urlencode
 
 from jinja2 import Environment, PackageLoader, StrictUndefined
@@ -21,8 +21,6 @@ from exactlog.http.console.topic_settings import in_words
 from exactlog.http.exchange import Exchange, convert
 from exactlog.http.models import Input, Limit, Name, ShortText, TopicName
 from exactlog.http.problems import ProblemError, invalid
-
-T = TypeVar("T")
 
 ROWS: Final = 50
 OPENING_WAIT_S: Final = 0.5
@@ -43,7 +41,7 @@ class ListQuery(Input, frozen=True):
     page: Limit = 1
 
 
-class ListPage(Struct, Generic[T], frozen=True):
+class ListPage[T](Struct, frozen=True):
     """One page of a list of `total` items. Pages are numbered from 1."""
 
     items: Sequence[T]
@@ -52,7 +50,7 @@ class ListPage(Struct, Generic[T], frozen=True):
     total: int
 
 
-def sort_rows(rows: Iterable[T], sort: str, keys: Mapping[str, Callable[[T], Any]]) -> list[T]:
+def sort_rows[T](rows: Iterable[T], sort: str, keys: Mapping[str, Callable[[T], Any]]) -> list[T]:
     """Sort rows as a `ListQuery` says, or keep their order if it names no column."""
     if not sort:
         return list(rows)
@@ -62,7 +60,7 @@ def sort_rows(rows: Iterable[T], sort: str, keys: Mapping[str, Callable[[T], Any
     return sorted(rows, key=key, reverse=sort.startswith("-"))
 
 
-def paginate(items: Sequence[T], number: int) -> ListPage[T]:
+def paginate[T](items: Sequence[T], number: int) -> ListPage[T]:
     """Return a page of the items, or the last one if the list has become shorter."""
     last = max(1, -(-len(items) // ROWS))
     number = min(number, last)

@@ -1,13 +1,10 @@
 """Searches lists of named things, and divides them into pages."""
 
 from collections.abc import Callable, Sequence
-from typing import TypeVar
 
 from msgspec import UNSET, UnsetType
 
 from exactlog.http.models import ListQuery
-
-T = TypeVar("T")
 
 
 def name_matches(name: str, search: str) -> bool:
@@ -15,7 +12,7 @@ def name_matches(name: str, search: str) -> bool:
     return not search or search.casefold() in name.casefold()
 
 
-def page_of(
+def page_of[T](
     items: Sequence[T], query: ListQuery, name_of: Callable[[T], str]
 ) -> tuple[list[T], str | UnsetType | None]:
     """Return a page of items that are sorted by name, and the next cursor, which is the page's last name."""

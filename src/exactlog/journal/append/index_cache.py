@@ -9,11 +9,9 @@ that exceeds the limit would leave no room for any other.
 """
 
 from collections import OrderedDict
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from exactlog.core.journal.keys import JournalKey
-
-Index = TypeVar("Index")
 
 SMALL_BYTES_MAX: Final = 64 << 20
 """The limit for all small indexes, about 200,000 ids."""
@@ -22,7 +20,7 @@ LARGE_BYTES_MAX: Final = 512 << 20
 LARGE_FROM_BYTES: Final = 4 << 20
 
 
-class IndexCache(Generic[Index]):
+class IndexCache[Index]:
     """The indexes by journal. The one that was put last is never evicted."""
 
     def __init__(self) -> None:

@@ -128,7 +128,7 @@ class DirectCommitter:
         """Number and validate the appends. A rejection counts only if the states that caused it are up to date."""
         try:
             return await self._number_since(appends, topic_partition, since)
-        except (ConflictFoundError, Conflict, ForkedJournalError, JournalInputError):
+        except ConflictFoundError, Conflict, ForkedJournalError, JournalInputError:
             since = await self._parts.log.end(topic_partition)
         try:
             return await self._number_since(appends, topic_partition, since)

@@ -200,7 +200,7 @@ class Transactor:
         for attempt in range(self._settings.append_attempts_max):
             try:
                 await self._attempt(transaction, name, is_retry=attempt > 0)
-            except (OvertakenError, JournalDeleted):  # a delete can interrupt the search for stored ids and keys
+            except OvertakenError, JournalDeleted:  # a delete can interrupt the search for stored ids and keys
                 await asyncio.sleep(random.uniform(0, 0.01 * attempt))  # noqa: S311  jitter
             except ProducerFencedError as error:
                 if await self._recover(name):  # a fenced transaction is never committed, so a retry is safe

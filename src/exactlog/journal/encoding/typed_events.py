@@ -147,7 +147,7 @@ class TypedEvents:
             return payload
         try:
             return self.encode(self.decode(payload))
-        except (DecodeError, JournalInputError):
+        except DecodeError, JournalInputError:
             return payload
 
     def is_unlisted(self, kind: type) -> bool:

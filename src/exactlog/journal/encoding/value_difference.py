@@ -167,7 +167,7 @@ def _untyped_names(kind: type) -> frozenset[str]:
     """Return the fields that a class declares as `Any` or `object`, or as a union with one of them."""
     try:
         hints = get_type_hints(kind)
-    except (NameError, TypeError):  # an annotation names a class that its module does not have
+    except NameError, TypeError:  # an annotation names a class that its module does not have
         return frozenset()
     return frozenset(
         name for name, hint in hints.items() if any(one in (Any, object) for one in (hint, *get_args(hint)))

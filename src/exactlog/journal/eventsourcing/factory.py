@@ -1,6 +1,6 @@
 """The `InfrastructureFactory` that creates recorders from an application's environment."""
 
-from typing import Final, TypeVar
+from typing import Final
 
 from eventsourcing.persistence import (
     AggregateRecorder,
@@ -22,8 +22,6 @@ from exactlog.journal.eventsourcing.recorders import (
 )
 from exactlog.node.log_url import InDirectory, parse_log_url
 from exactlog.node.service_variables import is_service_variable
-
-T = TypeVar("T")
 
 _TOPIC_WITHOUT_NAME: Final = "stored_events"
 _CLIENT_PREFIX: Final = "EXACTLOG_CLIENT_"
@@ -129,7 +127,7 @@ class JournalFactory(InfrastructureFactory[JournalTrackingRecorder]):
             raise OSError(f"{self.EXACTLOG_REPLICATION_FACTOR} must be an integer, not {text!r}") from None
 
 
-def _checked(given: type[T], wanted: type[T]) -> type[T]:
+def _checked[T](given: type[T], wanted: type[T]) -> type[T]:
     if not issubclass(given, wanted):
         raise TypeError(f"{given.__qualname__} is not a {wanted.__name__}")
     return given

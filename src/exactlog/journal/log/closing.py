@@ -2,13 +2,10 @@
 
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import asynccontextmanager
-from typing import TypeVar
-
-Item = TypeVar("Item")
 
 
 @asynccontextmanager
-async def closing(items: AsyncIterator[Item]) -> AsyncIterator[AsyncIterator[Item]]:
+async def closing[Item](items: AsyncIterator[Item]) -> AsyncIterator[AsyncIterator[Item]]:
     """Yield the iterator. On exit close it if it is a generator, so that its resources are released immediately."""
     try:
         yield items

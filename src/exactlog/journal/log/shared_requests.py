@@ -4,16 +4,13 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import nullcontext
 from functools import partial
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from exactlog.concurrency.held_tasks import start_task
 from exactlog.concurrency.outage_lock import Waiter, failed_request, gave_up_after
 
-Item = TypeVar("Item")
-Result = TypeVar("Result")
 
-
-class Call(NamedTuple, Generic[Item, Result]):
+class Call[Item, Result](NamedTuple):
     """One caller's part of a request. Its outcome is done early if the caller is cancelled."""
 
     item: Item
@@ -28,7 +25,7 @@ class Call(NamedTuple, Generic[Item, Result]):
             self.outcome.set_result(outcome)
 
 
-class _Group(Generic[Item, Result]):
+class _Group[Item, Result]:
     task: asyncio.Task[None]
 
     def __init__(self) -> None:
@@ -38,7 +35,7 @@ class _Group(Generic[Item, Result]):
         self.is_open = True
 
 
-class SharedRequests(Generic[Item, Result]):
+class SharedRequests[Item, Result]:
     """A caller joins only a request that is not sent yet, so the response is as recent as one of its own would be.
 
     Args:

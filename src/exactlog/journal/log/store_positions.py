@@ -7,7 +7,7 @@ written under a new one reaches the store. A store without settings is checked b
 
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Self, TypeVar
+from typing import Self
 
 import msgspec
 from msgspec import Struct
@@ -34,8 +34,6 @@ from exactlog.journal.stores.event_journal_store_format import (
     TOPIC_ID_SETTING,
 )
 from exactlog.type_preparation import prepared
-
-Value = TypeVar("Value")
 
 Histories = Mapping[int, PartitionHistory]
 """The histories of a topic's partitions, by number."""
@@ -176,11 +174,11 @@ def _applied_end_key(topic_partition: TopicPartition) -> str:
     return APPLIED_END_SETTING.format(topic=topic_partition.topic, partition=topic_partition.partition)
 
 
-async def _read_setting(store: IdentifiedStore, key: str, kind: type[Value], *, missing: str = "{}") -> Value:
+async def _read_setting[Value](store: IdentifiedStore, key: str, kind: type[Value], *, missing: str = "{}") -> Value:
     return _decoded(key, await store.setting(key) or missing, kind)
 
 
-async def _update_setting(
+async def _update_setting[Value](
     store: IdentifiedStore, key: str, kind: type[Value], change: Callable[[Value], Value]
 ) -> None:
     """Write until `change` leaves the stored value as it is. A write has no effect if another process was first."""
@@ -195,7 +193,7 @@ async def _update_setting(
             await store.put_setting(key, _encoded(changed), replace=text is not None)
 
 
-def _decoded(key: str, text: str, kind: type[Value]) -> Value:
+def _decoded[Value](key: str, text: str, kind: type[Value]) -> Value:
     try:
         return msgspec.json.decode(text, type=prepared(kind))
     except msgspec.DecodeError as error:

@@ -5,19 +5,19 @@ the fetch fail, although nothing is lost. So `HeadLost` is reported only if newe
 """
 
 from collections.abc import Awaitable, Callable, Iterable
-from typing import Final, TypeVar
+from typing import Final
 
 from exactlog.core.journal.errors import HeadLost, JournalBusyError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.log.action_log import ActionLog
 from exactlog.journal.store_ports import EventualJournal
 
-Result = TypeVar("Result")
-
 _ATTEMPTS_MAX: Final = 10
 
 
-async def retry_after_trim(read: Callable[[], Awaitable[Result]], *, is_lost: Callable[[], Awaitable[bool]]) -> Result:
+async def retry_after_trim[Result](
+    read: Callable[[], Awaitable[Result]], *, is_lost: Callable[[], Awaitable[bool]]
+) -> Result:
     """Return the result of `read`, which must determine its first offset in each attempt.
 
     Raises:

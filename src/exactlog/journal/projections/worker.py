@@ -238,7 +238,7 @@ class Worker:
             try:  # a slow handler or a rebalance may also have delayed the turn
                 async with asyncio.timeout(_PROBE_S):
                     await self._client.describe_cluster()
-            except (TimeoutError, ExactlogError):
+            except TimeoutError, ExactlogError:
                 self.stall.note_report()
                 if turns == self._turns:
                     self._report_wait("because the broker does not respond")

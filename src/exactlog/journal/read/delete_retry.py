@@ -2,18 +2,16 @@
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Final
 
 from exactlog.core.journal.errors import JournalBusyError, JournalDeleted, Retriable
 from exactlog.core.journal.keys import JournalKey
 from exactlog.journal.log.closing import closing
 
-Result = TypeVar("Result")
-
 _ATTEMPTS_MAX: Final = 20
 
 
-async def retry_after_delete(key: JournalKey, read: Callable[[], Awaitable[Result]]) -> Result:
+async def retry_after_delete[Result](key: JournalKey, read: Callable[[], Awaitable[Result]]) -> Result:
     """Return the result of `read`, which must load a new view in each attempt. Raises `Retriable`."""
     for _ in range(_ATTEMPTS_MAX):
         with suppress(JournalDeleted):
@@ -21,7 +19,9 @@ async def retry_after_delete(key: JournalKey, read: Callable[[], Awaitable[Resul
     raise _always_overtaken(key)
 
 
-async def restart_after_delete(key: JournalKey, read: Callable[[], AsyncIterator[Result]]) -> AsyncIterator[Result]:
+async def restart_after_delete[Result](
+    key: JournalKey, read: Callable[[], AsyncIterator[Result]]
+) -> AsyncIterator[Result]:
     """Yield the items of `read`. Once it has yielded one, it cannot start again, and `JournalDeleted` is raised."""
     has_yielded = False
     for _ in range(_ATTEMPTS_MAX):

@@ -6,7 +6,7 @@ fold relies. So after its last read of the store, a query looks for these in the
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from functools import partial
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from exactlog.core.journal.actions import ActionRecord, Append, Mark
 from exactlog.core.journal.errors import Retriable
@@ -23,8 +23,6 @@ from exactlog.journal.log.trim_retry import retry_after_trim, store_lacks_record
 from exactlog.journal.parts import Parts
 from exactlog.journal.read.delete_retry import retry_after_delete
 from exactlog.journal.read.view import StoredState
-
-Result = TypeVar("Result")
 
 EVERY_EVENT = SeqRange(SEQ_NR_MIN, SEQ_NR_MAX)
 
@@ -115,7 +113,7 @@ class TopicTail:
                     yield action
 
 
-async def query_with_tail(
+async def query_with_tail[Result](
     parts: Parts, topic: str, query: Callable[[TopicTail], Awaitable[Result]], *, tag: str | None = None
 ) -> Result:
     """Fold the tail of an existing topic, and return the result of `query`. Raises the errors of `ViewLoader.load`."""

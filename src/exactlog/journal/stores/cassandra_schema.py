@@ -218,7 +218,7 @@ class CassandraSchema:
         )
         try:
             return int(rows[0][0]) if rows else NO_VERSION
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             return NO_VERSION
 
     # --- changing the schema ------------------------------------------------------------------------------------------

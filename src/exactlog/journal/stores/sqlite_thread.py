@@ -11,13 +11,11 @@ import sqlite3
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import Any, Final, Generic, NamedTuple, TypeVar, cast
+from typing import Any, Final, NamedTuple, cast
 
 from exactlog.concurrency.cancellation import run_to_end
 from exactlog.core.journal.errors import Retriable
 from exactlog.journal.stores.sqlite_errors import translate_error
-
-_T = TypeVar("_T")
 
 WAITING_MAX: Final = 1_000
 """The limit for queued jobs, which bounds memory. Further callers wait before they enqueue."""
@@ -25,9 +23,9 @@ WRITES_PER_COMMIT_MAX: Final = 256
 """The limit for jobs in one transaction, which bounds how long the first of them waits."""
 
 
-class _Job(NamedTuple, Generic[_T]):
-    work: Callable[[sqlite3.Connection], _T]
-    future: "Future[_T]"
+class _Job[T](NamedTuple):
+    work: Callable[[sqlite3.Connection], T]
+    future: "Future[T]"
 
     def fail(self, error: BaseException) -> None:
         self.future.set_exception(error)
@@ -82,7 +80,7 @@ class SqliteThread:
             await self.close()
             raise
 
-    async def run(self, work: Callable[[sqlite3.Connection], _T]) -> _T:
+    async def run[T](self, work: Callable[[sqlite3.Connection], T]) -> T:
         """Run `work` in the thread and return its result. If the caller is cancelled, the work may still run.
 
         Raises:
@@ -94,11 +92,11 @@ class SqliteThread:
                 raise Retriable(f"{self._path} is closed", hint="open the store again")
             if self._thread is None:
                 self._start_thread()
-            job = _Job(work, Future[_T]())
+            job = _Job(work, Future[T]())
             self._queue.put(job)
             return await asyncio.wrap_future(job.future)
 
-    async def look_up(self, work: Callable[[sqlite3.Connection], _T]) -> _T:
+    async def look_up[T](self, work: Callable[[sqlite3.Connection], T]) -> T:
         """Read one row by its primary key, on the event loop if the connection is free. Raises as `run`.
 
         Such a read takes microseconds and in WAL mode waits for no writer, while switching threads takes far longer.

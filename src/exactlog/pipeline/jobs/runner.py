@@ -7,7 +7,7 @@ request. A wave that has started always finishes. The driver receives only each 
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from contextlib import closing
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
@@ -21,8 +21,6 @@ if TYPE_CHECKING:
     import pyarrow as pa
     from pyspark.sql import SparkSession
 
-Piece = TypeVar("Piece")
-Result = TypeVar("Result")
 
 Progress = Callable[[str], None]
 """A callback that receives one line of progress at a time."""
@@ -31,7 +29,7 @@ RESULT_DDL: Final = "result string"
 """The schema of a task's result, as Spark DDL. Each row is one result in JSON."""
 
 
-def wait_for(work: Coroutine[Any, Any, Result]) -> Result:
+def wait_for[Result](work: Coroutine[Any, Any, Result]) -> Result:
     """Run a coroutine in its own event loop, because the caller may already be in one, as in a notebook."""
     with closing(BlockingLoop("exactlog-maintenance", closed=_closed)) as loop:
         return loop.wait(work)
@@ -41,13 +39,13 @@ def _closed() -> InvariantError:
     return InvariantError("the event loop of a job was used after the job ended")
 
 
-def chunks_of(pieces: Sequence[Piece], *, at_a_time: int) -> Iterator[Sequence[Piece]]:
+def chunks_of[Piece](pieces: Sequence[Piece], *, at_a_time: int) -> Iterator[Sequence[Piece]]:
     """Split the items into consecutive groups of `at_a_time`."""
     for start in range(0, len(pieces), at_a_time):
         yield pieces[start : start + at_a_time]
 
 
-def run_in_waves(
+def run_in_waves[Piece, Result](
     spark: "SparkSession",
     pieces: Sequence[Piece],
     work: Callable[[Piece], Result],
@@ -73,7 +71,7 @@ def run_in_waves(
         yield _run_wave(spark, some, work, result_type)
 
 
-def _run_wave(
+def _run_wave[Piece, Result](
     spark: "SparkSession", pieces: Sequence[Piece], work: Callable[[Piece], Result], result_type: type[Result]
 ) -> list[Result]:
     try:

@@ -4,7 +4,7 @@ import os
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import compress, islice
-from typing import BinaryIO, Final, Protocol, TypeVar
+from typing import BinaryIO, Final, Protocol
 
 import msgspec
 import pyarrow as pa
@@ -31,8 +31,6 @@ from exactlog.pipeline.typed.types_header_format import header_column, types_hea
 from exactlog.pipeline.typed.value_conventions import PLAIN, ValueFormat
 from exactlog.schemas.values.registration import Encoder
 from exactlog.type_preparation import prepared
-
-_Options = TypeVar("_Options", bound=msgspec.Struct)
 
 _RECORDS: Final = pa.schema(
     [
@@ -141,7 +139,7 @@ def _without_one(options: FileOptions) -> Iterator[FileOptions]:
         yield replace(options, infers_types=False, infers_numbers=True)
 
 
-def _with_one_default(options: _Options) -> Iterator[_Options]:
+def _with_one_default[Options: msgspec.Struct](options: Options) -> Iterator[Options]:
     for field in msgspec.structs.fields(options):
         if not field.required:
             yield replace(options, **{field.name: field.default})

@@ -84,7 +84,7 @@ class ParquetBatches:
         """Reject the types whose stored form is not their value: the bytes of a variant, the count of an interval."""
         try:
             fields = json.loads(self._notes[_SPARK_SCHEMA])["fields"]
-        except (KeyError, TypeError, ValueError):  # Without Spark's schema, the file's own types hold.
+        except KeyError, TypeError, ValueError:  # Without Spark's schema, the file's own types hold.
             return
         for field in fields:
             for kind in _scalar_types(field):
@@ -102,7 +102,7 @@ class ParquetBatches:
             return self._exact_times(micros, nanos)
         mask = micros.is_null()
         if pa.types.is_struct(micros.type):
-            members = list(map(self._exact, micros.flatten(), nanos.flatten()))
+            members = list(map(self._exact, micros.flatten(), nanos.flatten(), strict=True))
             return pa.StructArray.from_arrays(members, names=micros.type.names, mask=mask)
         items = self._exact(micros.values, nanos.values)
         if pa.types.is_map(micros.type):

@@ -65,7 +65,7 @@ def named_ranges(file: pq.ParquetFile) -> dict[str, range]:
             for index in file.schema_arrow.pandas_metadata["index_columns"]
             if isinstance(index, dict) and index["name"] is not None
         }
-    except (KeyError, TypeError, ValueError):  # pandas did not write the file.
+    except KeyError, TypeError, ValueError:  # pandas did not write the file.
         return {}
     # With another length, a later program has only copied the metadata, and pandas ignores it too.
     stored, count = file.schema_arrow.names, file.metadata.num_rows

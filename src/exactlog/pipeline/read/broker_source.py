@@ -124,7 +124,7 @@ class BrokerSource:
         admin = WireTransactionAdmin(self._cluster, coordinators, replace(self._settings, deadline_ms=CONTACT_MS_MAX))
         try:
             listed = self._run(admin.list_transactions(producer_ids=[producer_id]))
-        except (KafkaError, UnavailableError, UnsupportedError):
+        except KafkaError, UnavailableError, UnsupportedError:
             return None
         return listed[0].transactional_id if listed else None
 
@@ -333,7 +333,7 @@ class BrokerSource:
         return math.ceil(self._bytes_per_offset.get(topic_partition, 0) * offset_count)
 
 
-def _outside_event_loop(call: Callable[[], Result]) -> Result:
+def _outside_event_loop[Result](call: Callable[[], Result]) -> Result:
     """Make a call that runs an event loop. If this thread already runs one, as a notebook does, use another thread."""
     try:
         asyncio.get_running_loop()
@@ -344,7 +344,7 @@ def _outside_event_loop(call: Callable[[], Result]) -> Result:
     return call()
 
 
-def _on_new_thread(call: Callable[[], Result]) -> Result:
+def _on_new_thread[Result](call: Callable[[], Result]) -> Result:
     """Make a call on a thread that belongs to no executor.
 
     The garbage collector closes the source of an abandoned read on any thread, even in the middle of an executor's

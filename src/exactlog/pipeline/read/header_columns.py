@@ -1,7 +1,7 @@
 """Builds the columns that follow from a batch header and a record's position in the batch."""
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 from exactlog.core.model.ids import NO_PRODUCER_ID, NO_SEQUENCE
 from exactlog.core.model.sequences import SEQUENCE_MAX
@@ -14,8 +14,6 @@ if TYPE_CHECKING:
     import pyarrow as pa
 
     Int64s: TypeAlias = npt.NDArray[np.int64]
-
-T = TypeVar("T")
 
 
 def header_column(name: str, gathered: Sequence[GatheredBatch], decoded: DecodedRecords) -> "pa.Array":
@@ -75,7 +73,7 @@ def _sequences(gathered: Sequence[GatheredBatch], decoded: DecodedRecords) -> "p
     return pa.array(sequences, mask=base == NO_SEQUENCE)
 
 
-def _of_producer(one: GatheredBatch, value: T) -> T | None:
+def _of_producer[T](one: GatheredBatch, value: T) -> T | None:
     return None if one.batch.header.producer_id == NO_PRODUCER_ID else value
 
 

@@ -4,7 +4,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from functools import partial
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 import pyarrow as pa
 from msgspec.structs import replace
@@ -28,7 +28,6 @@ from exactlog.pipeline.typed.shapes import Fields, merge
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
 
-T = TypeVar("T")
 
 SAMPLED_OFFSETS: Final = 10_000
 """How many offsets a sample takes from each end of a partition."""
@@ -122,7 +121,7 @@ def _merged(results: Iterable[Fields]) -> Fields:
     return fields
 
 
-def scan_tasks(
+def scan_tasks[T](
     spark: "SparkSession",
     options: ReadOptions,
     tasks: Sequence[Sequence[Slice]],
@@ -146,7 +145,7 @@ def advise(fields: Fields, options: ReadOptions, pieces: Sequence[Slice]) -> lis
     return list(advise_fields(fields, values.combine_chunks(), options.value_format))
 
 
-def _scan(
+def _scan[T](
     pieces: Sequence[Slice], *, options: ReadOptions, summarize: Callable[[Source, Sequence[Slice], ReadOptions], T]
 ) -> T:
     with closing(open_source(options, _VALUES.names)) as source:

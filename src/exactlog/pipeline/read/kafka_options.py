@@ -136,7 +136,7 @@ def _json_object(text: str) -> dict[str, object]:
     """Parse a JSON object. Any other text gives an empty one."""
     try:
         found = json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return {}
     return found if isinstance(found, dict) else {}
 

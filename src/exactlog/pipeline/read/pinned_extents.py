@@ -9,15 +9,12 @@ import tempfile
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 
 from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.read.source import Extent
 from exactlog.type_preparation import prepared
-
-T = TypeVar("T")
 
 
 def pinned_extents(
@@ -27,7 +24,7 @@ def pinned_extents(
     return dict(pinned(frame_id, lambda: list(load().items()), list[tuple[TopicPartition, Extent]], folder=folder))
 
 
-def pinned(name: str, load: Callable[[], T], kind: type[T], *, folder: Path | None = None) -> T:
+def pinned[T](name: str, load: Callable[[], T], kind: type[T], *, folder: Path | None = None) -> T:
     """Return the value that the first call with this name loaded. Of concurrent first calls, one wins."""
     from pyspark import SparkFiles  # noqa: PLC0415  optional dependency
 

@@ -231,7 +231,7 @@ def _add_headers(
                     continue
             values.append(content[at : at + length])
             at += length
-    except (IndexError, DecodeError):
+    except IndexError, DecodeError:
         raise SlowPathNeeded from None
     if at != end:
         raise SlowPathNeeded

@@ -434,7 +434,7 @@ class UnlimitedStreamReader(BaseStreamReader):
             if self._begun is None:
                 try:
                     initial = source.initial_positions(self._options, extents)
-                except (InvalidOptionError, VersionExpiredError):
+                except InvalidOptionError, VersionExpiredError:
                     initial = {}  # A resumed stream ignores these options. For a new one, `initialOffset` raises.
                 self._begun = {topic_partition: position.offset for topic_partition, position in initial.items()}
             for topic_partition, extent in extents.items():

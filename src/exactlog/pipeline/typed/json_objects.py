@@ -10,15 +10,13 @@ import json
 import re
 from collections.abc import Callable, Iterator, Sequence
 from decimal import Decimal, InvalidOperation
-from typing import Final, Literal, TypeAlias, TypeVar
+from typing import Final, Literal, TypeAlias
 
 import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.json
 
 from exactlog.core.text.json_depth import is_too_deep
-
-Result = TypeVar("Result")
 
 _NESTING_MAX: Final = 1_000  # about where the parser of Python 3.11 stops
 ROWS_IN_PYTHON_MAX: Final = 128
@@ -146,7 +144,9 @@ def leaves(column: pa.Array) -> Iterator[pa.Array]:
         yield column
 
 
-def by_halves(objects: pa.Array, attempt: Callable[[pa.Array], Result]) -> Iterator[tuple[pa.Array, Result | None]]:
+def by_halves[Result](
+    objects: pa.Array, attempt: Callable[[pa.Array], Result]
+) -> Iterator[tuple[pa.Array, Result | None]]:
     """Yield consecutive ranges with the result of `attempt`, or with None for a small range that it rejects."""
     if not len(objects):
         return
@@ -166,7 +166,7 @@ def load_object(value: bytes) -> "dict[str, Json] | None":
     """Parse one value in Python. Return None unless it is a JSON object."""
     try:
         found = _DECODER.decode(value.decode())
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     return found if isinstance(found, dict) and not is_too_deep(value, _NESTING_MAX) else None
 

@@ -61,7 +61,7 @@ def parse_declaration(declaration: bytes) -> Fields:
     """Decode a header's value, which the caller must not change. A field with an unknown type is left to inference."""
     try:
         types = msgspec.json.decode(declaration, type=prepared(dict[str, object]))
-    except (msgspec.DecodeError, RecursionError, UnicodeError):
+    except msgspec.DecodeError, RecursionError, UnicodeError:
         return {}
     if isinstance(version := types.get("v"), int):  # In the short form, a field named v has a type, never a number.
         fields = types.get("fields")

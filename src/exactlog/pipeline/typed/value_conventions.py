@@ -121,7 +121,7 @@ class ValueFormat(Struct, frozen=True, kw_only=True, omit_defaults=True):
             strptime_format(self.timestamp_format)
         try:
             _ = self.time_zone is None or ZoneInfo(self.time_zone)
-        except (KeyError, ValueError, OSError):
+        except KeyError, ValueError, OSError:
             raise InvalidOptionError(
                 f"{self.time_zone!r} is not a known time zone", hint="Give a name such as Europe/Berlin."
             ) from None
@@ -201,7 +201,7 @@ def strptime_format(pattern: str) -> str:
     has_year = not _YEAR_DIRECTIVES.isdisjoint(re.findall(r"%[EO]?(.)", found))
     try:
         parsed = datetime.strptime(_PROBE.strftime(found), found) if has_year else None  # noqa: DTZ007  no zone is used
-    except (ValueError, re.error):
+    except ValueError, re.error:
         parsed = None
     if parsed is None or parsed.date() != _PROBE.date() or parsed.hour not in {0, _PROBE.hour} or "%Z" in found:
         raise InvalidOptionError(f"the pattern {pattern!r} does not identify one day and hour", hint=_PATTERN_HINT)

@@ -7,17 +7,16 @@ import logging
 import re
 from collections.abc import Callable
 from functools import lru_cache
-from typing import Final, TypeVar
+from typing import Final
 
 _log = logging.getLogger("exactlog.pipeline")
 
-T = TypeVar("T")
 
 _MISSING_IN_JAVA: Final = re.compile(r"^.* does not exist(?: in the JVM)?$|'JavaPackage' object is .*", re.MULTILINE)
 """Py4J's messages for a missing method, and for a missing class, which it takes for a package."""
 
 
-def if_available(use: Callable[[], T], *, otherwise: str) -> T | None:
+def if_available[T](use: Callable[[], T], *, otherwise: str) -> T | None:
     """Return the result of `use`. If a Python or Java name is missing, warn once of the effect and return None."""
     from py4j.protocol import Py4JError, Py4JJavaError  # noqa: PLC0415  optional dependency
 

@@ -102,7 +102,7 @@ class Staging(Struct, frozen=True):
         with driver_client(options) as thread:
             try:
                 found = thread.run(lambda client: client.describe_transaction(self.counter_id))
-            except (NotFoundError, KafkaError):  # A denial matters only to a task that counts, which reports it.
+            except NotFoundError, KafkaError:  # A denial matters only to a task that counts, which reports it.
                 return self
         return replace(self, first_epoch=found.producer_epoch + 1)
 

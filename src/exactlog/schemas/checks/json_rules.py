@@ -115,7 +115,7 @@ class _Inclusion:
         try:
             allowed = [each for each in values if _type_of(each) in writer.types]
             lost = [each for each in allowed if all(p.accepts(each) for p in writer.parts) and not reader.accepts(each)]
-        except (re.error, TypeError, ArithmeticError):
+        except re.error, TypeError, ArithmeticError:
             return [self._narrowed(where, "has changed, and has a pattern or a number that cannot be evaluated")]
         return [self._narrowed(where, f"does not allow {json_text.compact(lost)[1:-1]}")] if lost else []
 

@@ -62,7 +62,7 @@ def decode_descriptor(text: str) -> FileDescriptorProto | None:
     """Return the descriptor of a schema in base64, or None if the schema is text."""
     try:
         return FileDescriptorProto.FromString(base64.b64decode(text.strip(), validate=True))
-    except (ValueError, DecodeError):
+    except ValueError, DecodeError:
         return None
 
 

@@ -27,7 +27,7 @@ def find_close_marker(filesystem: Filesystem, directory: str) -> CloseMarker | N
     """Return a partition's marker. Call this before listing the delta log, because a writer may close meanwhile."""
     try:
         names = filesystem.list_names(directory)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None  # the caller reports the missing delta log
     return max(filter(None, map(parse_close_marker, names)), default=None)
 

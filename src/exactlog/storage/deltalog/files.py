@@ -144,7 +144,7 @@ class DeltaLogFiles:
         for version in versions:
             try:
                 yield self.read_checkpoint(version)
-            except (DamageError, FileNotFoundError):
+            except DamageError, FileNotFoundError:
                 continue
 
     def fallback_checkpoint_version(self) -> DeltaVersion:

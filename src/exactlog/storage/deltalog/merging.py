@@ -95,7 +95,7 @@ class PackMerger:
             filesystem.rename(partial, delta_log.pack_path(merged))
         except SyncFailedError:
             raise
-        except (DamageError, OSError):
+        except DamageError, OSError:
             with suppress(FileNotFoundError):
                 filesystem.remove(partial)
             has_expired = not filesystem.exists(delta_log.pack_path(sources[0]))

@@ -38,7 +38,7 @@ def publish_pack(filesystem: Filesystem, directory: str, pack: CompactedName, li
         filesystem.link(temporary, f"{directory}/{name}")
     except SyncFailedError:
         raise
-    except (OSError, DamageError):
+    except OSError, DamageError:
         discard_temporary(filesystem, directory, name)
         raise
     PACK_AFTER_RENAME.reach()

@@ -196,7 +196,7 @@ def is_half_written(document: bytes) -> bool:
         msgspec.json.decode(document)
     except msgspec.DecodeError as error:
         return _TRUNCATED in str(error)
-    except (UnicodeDecodeError, RecursionError):
+    except UnicodeDecodeError, RecursionError:
         return False
     return True  # only the newline is missing
 

@@ -244,7 +244,7 @@ class _Replay:
             version, document = DeltaVersion(commit.version), bytes(content[: commit.size])
             try:
                 self._restore_commit_file(target, version, document)
-            except (FileNotFoundError, FileExistsError):  # A broker has packed or published it since the listing.
+            except FileNotFoundError, FileExistsError:  # A broker has packed or published it since the listing.
                 if not self._is_preview:
                     raise
                 target.delta_log.list_names()

@@ -164,7 +164,7 @@ def remove_tree(filesystem: Filesystem, directory: str) -> None:
         path = f"{directory}/{name}"
         try:
             filesystem.remove(path)
-        except (IsADirectoryError, FileNotFoundError, PermissionError):
+        except IsADirectoryError, FileNotFoundError, PermissionError:
             remove_tree(filesystem, path)
     filesystem.remove_directory(directory)
 

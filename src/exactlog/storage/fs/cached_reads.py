@@ -14,11 +14,9 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from time import perf_counter
-from typing import Final, TypeVar
+from typing import Final
 
 from exactlog.storage.fs.filesystem import File
-
-T = TypeVar("T")
 
 _BLOCK_BYTES: Final = 64 * 1024  # the unit of loading, so that neighbouring index rows and headers need only one load
 _BLOCKS_PER_READ: Final = 16  # bounds the memory of a loading thread
@@ -77,7 +75,7 @@ class CachedReads:
         return content
 
 
-async def when_cached(lookup: Callable[[], T]) -> T:
+async def when_cached[T](lookup: Callable[[], T]) -> T:
     """Repeat a lookup until it needs no disk, and return its result. It must change nothing before its last read."""
     reads = CachedReads()
     while True:

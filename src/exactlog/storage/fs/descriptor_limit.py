@@ -24,7 +24,7 @@ def raise_descriptor_limit(wanted: int) -> int:
     while target > soft:
         try:
             resource.setrlimit(resource.RLIMIT_NOFILE, (target, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
-        except (ValueError, OSError):  # macOS reports an unlimited hard limit, but enforces a lower one
+        except ValueError, OSError:  # macOS reports an unlimited hard limit, but enforces a lower one
             target = target * 3 // 4
         else:
             return target

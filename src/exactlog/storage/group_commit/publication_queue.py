@@ -10,9 +10,7 @@ bounds on a version's wait and on the commit journal's size do not depend on it.
 import math
 from collections import OrderedDict
 from collections.abc import Hashable
-from typing import Final, Generic, TypeVar
-
-T = TypeVar("T", bound=Hashable)
+from typing import Final
 
 VERSIONS_PER_SECOND: Final = 100
 """The default of `delta.versions.per.second`."""
@@ -26,7 +24,7 @@ _SATURATED_BUCKET_S: Final = 0.25
 """Rounds wait for a publication, so a saturated broker saves no tokens for a long one."""
 
 
-class PublicationQueue(Generic[T]):
+class PublicationQueue[T: Hashable]:
     """Partitions in the order in which they needed a version. The budget is a token bucket that holds one second."""
 
     def __init__(self, versions_per_second: int) -> None:

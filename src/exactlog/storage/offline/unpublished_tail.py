@@ -118,7 +118,7 @@ def with_tail(
         try:
             _require_in_segments(table.directory, snapshot, adds, limits or {})
             extended = _open_provisional(table, adds, times, version_ms) if adds else table
-        except (DamageError, FileExistsError):
+        except DamageError, FileExistsError:
             table.refresh()
             if table.snapshot().version == snapshot.version:
                 raise

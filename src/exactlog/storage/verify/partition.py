@@ -105,7 +105,7 @@ class TableVerifier:
         marker = find_close_marker(self._filesystem, self._directory)
         try:
             listing = self._listing = DeltaLogListing(self._filesystem, self._directory)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             self._add_finding(Kind.DELTA_LOG_MISSING, DELTA_LOG_DIRECTORY, "the directory is missing")
             return self._report()
         if listing.newest_version is None:
@@ -322,7 +322,7 @@ class TableVerifier:
         for version in reversed(listing.checkpoints):
             try:
                 checkpoint = _read_checkpoint(listing, version)
-            except (DamageError, OSError):
+            except DamageError, OSError:
                 continue  # reported when the replay reaches its version
             entries, self._metadata = checkpoint.segments, checkpoint.metadata
             return {

@@ -7,12 +7,8 @@ a sync, disks write whole sectors, and file systems fill unwritten ranges with z
 
 from collections.abc import Callable, Hashable, Iterator
 from random import Random
-from typing import Generic, TypeVar
 
 from exactlog.storage.fs.filesystem import MemoryFilesystem
-
-Key = TypeVar("Key", bound=Hashable)
-State = TypeVar("State")
 
 Survival = Callable[[], bool]
 """Decides, for each unsynced change from oldest to newest, whether it reached the disk."""
@@ -34,7 +30,7 @@ def some_survive(chance: Random) -> Survival:
     return lambda: chance.random() < share
 
 
-class Unsynced(Generic[Key, State]):
+class Unsynced[Key: Hashable, State]:
     """The states that each item has had since it was last durable, oldest first."""
 
     def __init__(self) -> None:

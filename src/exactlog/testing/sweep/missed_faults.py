@@ -28,7 +28,7 @@ class MissedFaults:
         self._counts: Counter[str] = Counter()
 
     @pytest.hookimpl(hookwrapper=True)  # a wrapper precedes the plugins that count and print the report
-    def pytest_runtest_logreport(self, report: pytest.TestReport) -> Generator[None, Any, None]:
+    def pytest_runtest_logreport(self, report: pytest.TestReport) -> Generator[None, Any]:
         if missed := getattr(report, _ATTRIBUTE, None):
             sweep, fault_count, reason = missed
             self._counts[sweep] += 1

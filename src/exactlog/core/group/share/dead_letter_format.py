@@ -11,7 +11,7 @@ import re
 from collections.abc import Iterable
 from functools import lru_cache
 from hashlib import sha256
-from typing import Final, TypeVar
+from typing import Final
 from uuid import UUID
 
 from msgspec import Struct
@@ -21,8 +21,6 @@ from exactlog.core.model.ids import TimestampMs, TopicPartition
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.core.record.record_encoding import Headers
 from exactlog.core.record.record_format import Record
-
-_Value = TypeVar("_Value")
 
 _PREFIX: Final = "__dlq.errors."
 TOPIC_HEADER: Final = "__dlq.errors.topic"
@@ -124,7 +122,7 @@ def decode_dead_letter(record: Record | NewRecord) -> DeadLetter | None:
             copy=None if copy == NewRecord(None) else copy,
             topic_id=UUID(fields[_TOPIC_ID]) if _TOPIC_ID in fields else None,
         )
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         return None
 
 
@@ -174,6 +172,6 @@ def redriven_for(headers: Iterable[tuple[str, bytes | None]], *, topic: str) -> 
     return None
 
 
-def without_redrive_header(headers: Iterable[tuple[str, _Value]]) -> list[tuple[str, _Value]]:
+def without_redrive_header[Value](headers: Iterable[tuple[str, Value]]) -> list[tuple[str, Value]]:
     """Return the headers that may be forwarded to a new record, which no group may skip."""
     return [header for header in headers if header[0] != REDRIVE_HEADER]

@@ -11,7 +11,7 @@ release then sees a window without runs: it loses no record, but delivers the fi
 """
 
 from enum import IntEnum
-from typing import Annotated, Final, TypeVar
+from typing import Annotated, Final
 
 from exactlog.core.codec.message_codec import decode, encode_bytes
 from exactlog.core.codec.message_schema import Message, Structure
@@ -21,8 +21,6 @@ from exactlog.core.model.decisions import UnknownRecord
 from exactlog.core.model.ids import ZERO_UUID
 
 _VERSION_BYTES: Final = 2
-
-Value = TypeVar("Value", bound=Message)
 
 
 class ShareKind(IntEnum):
@@ -177,6 +175,6 @@ def decode_share_key(key: bytes) -> ShareKey | RunKey:
     return decode(ShareKey, 0, key, len(SHARE_KEY_PREFIX))
 
 
-def decode_share_value(kind: type[Value], value: bytes) -> Value:
+def decode_share_value[Value: Message](kind: type[Value], value: bytes) -> Value:
     """Decode a value, or raise `DecodeError`."""
     return decode(kind, int.from_bytes(value[:_VERSION_BYTES]), value, _VERSION_BYTES)

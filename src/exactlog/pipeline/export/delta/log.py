@@ -440,7 +440,7 @@ def last_checkpoint(table: Location) -> int:
     """Return its version, or -1. The protocol makes this file a hint, which may be missing or incomplete."""
     try:
         return int(json.loads(table.child(f"{LOG}/_last_checkpoint").read() or b"")["version"])
-    except (ValueError, KeyError):
+    except ValueError, KeyError:
         return -1
 
 

@@ -153,7 +153,7 @@ class IcebergTable:
         requirements = (*transaction._requirements, AssertTableUUID(uuid=table.metadata.table_uuid))  # noqa: SLF001
         try:
             table._do_commit(updates, requirements)  # noqa: SLF001
-        except (ForbiddenError, UnauthorizedError):
+        except ForbiddenError, UnauthorizedError:
             raise
         except Exception as error:  # noqa: BLE001  the reloaded table decides the outcome
             reason = f"{type(error).__name__}: {first_line(error)}"

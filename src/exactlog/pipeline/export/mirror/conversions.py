@@ -56,5 +56,5 @@ def default_cell(column: Column, wanted: pa.DataType) -> pa.Scalar | None:
         text = "1" if text == "true" else "0"
     try:
         return pa.scalar(text, pa.string()).cast(wanted)
-    except (pa.ArrowInvalid, pa.ArrowNotImplementedError):
+    except pa.ArrowInvalid, pa.ArrowNotImplementedError:
         return None

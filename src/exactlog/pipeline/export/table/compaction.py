@@ -7,7 +7,7 @@ tenfold growth of its file, and not with every commit.
 import math
 from collections import defaultdict
 from collections.abc import Iterable
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 FILES_PER_MERGE: Final = 10
 _SMALLEST_BYTES: Final = 10_000
@@ -19,12 +19,9 @@ class _Sized(Protocol):
     def size_bytes(self) -> int: ...
 
 
-_File = TypeVar("_File", bound=_Sized)
-
-
-def similar_sizes(files: Iterable[_File]) -> list[list[_File]]:
+def similar_sizes[File: _Sized](files: Iterable[File]) -> list[list[File]]:
     """Return the groups of files to merge. Each keeps the order of `files`."""
-    tiers: dict[int, list[_File]] = defaultdict(list)
+    tiers: dict[int, list[File]] = defaultdict(list)
     for file in files:
         tiers[int(math.log10(max(file.size_bytes, _SMALLEST_BYTES)))].append(file)
     return [tier for tier in tiers.values() if len(tier) >= FILES_PER_MERGE]

@@ -209,7 +209,7 @@ def copy_files(files: Sequence[StoredFile], rewrite: Rewrite, *, clustered_rows:
         rewrite.write_clustered(rows, rows_per_file=clustered_rows)
 
 
-def _run_task(
+def _run_task[Item, Result](
     items: Sequence[Item], *, work: Callable[[Item, Rewrite], Result], layout: FileLayout, columns: ExportColumns
 ) -> tuple[list[WrittenFile], list[WrittenFile], int, list[Result]]:
     require_root(layout.root)
