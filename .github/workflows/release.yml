@@ -15,7 +15,7 @@ jobs:
     timeout-minutes: 45
     strategy:
       matrix:
-        python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
+        python: ["3.14", "3.15"]
     steps:
       - uses: actions/checkout@v7
       - uses: actions/setup-python@v7
@@ -24,7 +24,7 @@ jobs:
       - uses: actions/setup-java@v6
         with:
           distribution: temurin
-          java-version: "17"
+          java-version: "25"
       - run: make test PYTHON=python${{ matrix.python }}
 
   dist:
@@ -37,7 +37,7 @@ jobs:
       fail-fast: false
       matrix:
         os: [ubuntu-latest, ubuntu-24.04-arm, macos-latest]
-        python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
+        python: ["3.14", "3.15"]
     steps:
       - uses: actions/checkout@v7
       - name: Check that the tag names the package's version
@@ -59,7 +59,7 @@ jobs:
         run: for wheel in dist/*.whl; do tools/check-wheel python "$wheel"; done
       # Every job builds these two files, and merged artifacts must not have a name in common.
       - name: Keep the pure wheel and the source archive of one job only
-        if: matrix.os != 'ubuntu-latest' || matrix.python != '3.11'
+        if: matrix.os != 'ubuntu-latest' || matrix.python != '3.14'
         run: rm dist/*-none-any.whl dist/*.tar.gz
       - uses: actions/upload-artifact@v7
         with:
@@ -74,8 +74,8 @@ jobs:
       - uses: actions/checkout@v7
       - uses: actions/setup-python@v7
         with:
-          python-version: "3.11"
-      - run: make build-site PYTHON=python3.11
+          python-version-file: .python-version
+      - run: make build-site
       - run: tar -czf exactlog-manual.tar.gz -C .cache site
       - uses: actions/upload-artifact@v7
         with:

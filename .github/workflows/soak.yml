@@ -17,9 +17,9 @@ jobs:
       - uses: actions/checkout@v7
       - uses: actions/setup-python@v7
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - uses: actions/setup-go@v7
         with:
           go-version-file: bench/programs/loadgen/go.mod
           cache-dependency-path: bench/programs/loadgen/go.sum
-      - run: make soak PYTHON=python3.11
+      - run: make soak

@@ -19,7 +19,7 @@ jobs:
       fail-fast: false
       matrix:
         os: [ubuntu-latest]
-        python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
+        python: ["3.14", "3.15"]
         include:
           - os: macos-latest
             python: "3.14"
@@ -31,23 +31,8 @@ jobs:
       - uses: actions/setup-java@v6
         with:
           distribution: temurin
-          java-version: "17"
+          java-version: "25"
       - run: make test PYTHON=python${{ matrix.python }}
-
-  # As in .ci/run: this build lacks the fixes of later patch releases, and the names that old C headers do not have.
-  oldest-python:
-    if: github.event_name == 'push' || github.event_name == 'pull_request'
-    runs-on: ubuntu-latest
-    timeout-minutes: 30
-    steps:
-      - uses: actions/checkout@v7
-      - uses: actions/setup-java@v6
-        with:
-          distribution: temurin
-          java-version: "17"
-      - uses: mamba-org/setup-micromamba@v3
-      - run: micromamba create --yes --prefix "$RUNNER_TEMP/python" --override-channels --channel conda-forge python=3.11.0
-      - run: make test-sample PYTHON="$RUNNER_TEMP/python/bin/python"
 
   nightly:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
@@ -61,12 +46,12 @@ jobs:
       - uses: actions/checkout@v7
       - uses: actions/setup-python@v7
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - uses: actions/setup-java@v6
         with:
           distribution: temurin
-          java-version: "17"
-      - run: make ${{ matrix.target }} PYTHON=python3.11
+          java-version: "25"
+      - run: make ${{ matrix.target }}
 
   simulate:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
@@ -80,10 +65,10 @@ jobs:
       - uses: actions/checkout@v7
       - uses: actions/setup-python@v7
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - if: matrix.workload == 'processor'
         uses: mamba-org/setup-micromamba@v3
-      - run: make simulate ARGS='${{ matrix.workload }} --minutes 20 --keep-going' PYTHON=python3.11
+      - run: make simulate ARGS='${{ matrix.workload }} --minutes 20 --keep-going'
       # These seeds run in real time, so a replay may not fail again.
       - if: failure() && matrix.workload == 'processor'
         uses: actions/upload-artifact@v7
@@ -104,12 +89,12 @@ jobs:
       - uses: actions/checkout@v7
       - uses: actions/setup-python@v7
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - uses: actions/setup-java@v6
         with:
           distribution: temurin
-          java-version: "17"
-      - run: make .venv/.dev PYTHON=python3.11
+          java-version: "25"
+      - run: make .venv/.dev
       - if: matrix.spark != '4.2'
         run: .venv/bin/python -m pip install --no-deps --use-pep517 --target .cache/other-spark 'pyspark==${{ matrix.spark }}.*'
       - run: .venv/bin/python -m tests.simulation spark --minutes 20 --keep-going
@@ -159,11 +144,11 @@ jobs:
         with:
           python-version: |
             3.15
-            3.11
+            3.14
       - uses: actions/setup-java@v6
         with:
           distribution: temurin
-          java-version: "17"
+          java-version: "25"
       - uses: actions/setup-go@v7
         with:
           go-version-file: bench/programs/loadgen/go.mod

@@ -10,7 +10,7 @@ from pathspec import GitIgnoreSpec
 
 PROJECT = Path(__file__).resolve().parents[2]
 PACKAGE = PROJECT / "src" / "exactlog"
-_HIDDEN_PROJECT_FILES = (".ci", ".dockerignore", ".github", ".gitignore")
+_HIDDEN_PROJECT_FILES = (".ci", ".dockerignore", ".github", ".gitignore", ".python-version")
 
 
 @cache

@@ -14,7 +14,7 @@ STAND_IN = """\
 #!/bin/sh
 case "$2" in
   *version_info\\[:3\\]*) echo {version} ;;
-  *"(3, 11)"*) exit {too_old} ;;
+  *"(3, 14)"*) exit {too_old} ;;
   *ensurepip*) [ -z "{missing}" ] || {{ echo "ModuleNotFoundError: No module named '{missing}'"; exit 1; }} ;;
 esac
 """
@@ -25,7 +25,7 @@ def find_python(tmp_path: Path):
     """Return a function that runs the script with only the fake interpreters on the PATH."""
     tools = tmp_path / "tools"
     tools.mkdir()
-    for name in ("sh", "tail"):
+    for name in ("dirname", "sh", "tail"):
         (tools / name).symlink_to(f"/bin/{name}" if Path(f"/bin/{name}").exists() else f"/usr/bin/{name}")
 
     def run(*arguments: str) -> subprocess.CompletedProcess[str]:
@@ -36,7 +36,7 @@ def find_python(tmp_path: Path):
     return run
 
 
-def stand_in(folder: Path, name: str, *, version: str = "3.11.4", too_old: int = 0, missing: str = "") -> Path:
+def stand_in(folder: Path, name: str, *, version: str = "3.14.2", too_old: int = 0, missing: str = "") -> Path:
     program = folder / name
     program.write_text(STAND_IN.format(version=version, too_old=too_old, missing=missing))
     program.chmod(0o755)
@@ -44,22 +44,31 @@ def stand_in(folder: Path, name: str, *, version: str = "3.11.4", too_old: int =
 
 
 def test_first_suitable_python_is_chosen(tmp_path: Path, find_python) -> None:
-    stand_in(tmp_path, "python3", version="3.10.2", too_old=1)
-    suitable = stand_in(tmp_path, "python3.12", version="3.12.1")
+    stand_in(tmp_path, "python3", version="3.13.2", too_old=1)
+    suitable = stand_in(tmp_path, "python", version="3.14.1")
 
     result = find_python()
 
     assert (result.returncode, result.stdout) == (0, f"{suitable}\n")
 
 
+def test_python_of_the_version_file_is_preferred_to_a_newer_default(tmp_path: Path, find_python) -> None:
+    default = stand_in(tmp_path, "python3", version="3.15.1")
+    assert find_python().stdout == f"{default}\n"
+
+    preferred = stand_in(tmp_path, f"python{(PROJECT / '.python-version').read_text().strip()}")
+
+    assert find_python().stdout == f"{preferred}\n"
+
+
 def test_python_that_is_too_old_is_named_in_the_error(tmp_path: Path, find_python) -> None:
-    stand_in(tmp_path, "python3", version="3.10.2", too_old=1)
+    stand_in(tmp_path, "python3", version="3.13.2", too_old=1)
 
     result = find_python()
 
     assert result.returncode == 1
-    assert "3.11" in result.stderr
-    assert "python3 (3.10.2)" in result.stderr
+    assert "needs Python 3.14" in result.stderr
+    assert "python3 (3.13.2)" in result.stderr
 
 
 def test_python_that_is_too_new_is_skipped_or_named_in_the_error(tmp_path: Path, find_python) -> None:

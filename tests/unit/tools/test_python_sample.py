@@ -33,17 +33,10 @@ def test_sample_of_a_copy_without_history_is_the_fixed_list(tmp_path):
     assert sample(tmp_path) == ["tests/fixed"]
 
 
-def test_ci_uses_the_oldest_and_the_two_newest_supported_pythons():
-    used = re.findall(r"python_of (3\.\d+)", (PROJECT / ".ci/run").read_text())
+def test_ci_uses_every_supported_python():
+    others = re.findall(r"python_of (3\.\d+)", (PROJECT / ".ci/run").read_text())
 
-    assert used == [CLAIMED_PYTHONS[0], *CLAIMED_PYTHONS[-2:]]
-
-
-def test_ci_and_the_workflow_use_the_first_release_of_the_oldest_python():
-    first = f"{CLAIMED_PYTHONS[0]}.0"
-
-    assert f"oldest=$(from_conda_forge {first})" in (PROJECT / ".ci/run").read_text()
-    assert f"conda-forge python={first}\n" in (PROJECT / ".github/workflows/test.yml").read_text()
+    assert [(PROJECT / ".python-version").read_text().strip(), *others] == CLAIMED_PYTHONS
 
 
 def test_full_tier_gets_the_pythons_that_the_packaging_tests_need():
