@@ -112,7 +112,7 @@ def test_invalid_address_is_a_usage_error(run, tmp_path):
 
 def test_python_check_fails_for_an_old_interpreter(monkeypatch):
     assert check_python().verdict is Verdict.OK
-    monkeypatch.setattr(sys, "version_info", (3, 10, 1, "final", 0))
+    monkeypatch.setattr(sys, "version_info", (3, 13, 9, "final", 0))
     assert check_python().verdict is Verdict.FAIL
 
 

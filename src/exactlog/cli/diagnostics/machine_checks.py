@@ -30,7 +30,7 @@ from exactlog.storage.fs.descriptor_limit import descriptor_limits
 from exactlog.storage.fs.filesystem import OsFilesystem
 from exactlog.storage.fs.sync import sync_descriptor
 
-PYTHON_MIN: Final = (3, 11)
+PYTHON_MIN: Final = (3, 14)
 
 FREE_BYTES_MIN: Final = 256 * 1024 * 1024
 FREE_BYTES_SCARCE: Final = 2 * 1024 * 1024 * 1024
@@ -55,7 +55,7 @@ def check_python() -> Finding:
         return fail(
             "python",
             f"Python {version}",
-            why="exactlog needs Python 3.11 or later",
+            why="exactlog needs Python 3.14 or later",
             hint="Install a newer Python and reinstall exactlog.",
         )
     return ok("python", f"{platform.python_implementation()} {version} on {platform.system()} {platform.machine()}")
