@@ -13,10 +13,10 @@ PROJECT = Path(__file__).resolve().parents[2]
 CACHE = PROJECT / ".cache"
 
 WHERE_TO_GET = {
-    "java": "a JDK, 17 or later",
-    "javac": "a JDK, 17 or later",
-    "mvn": "Apache Maven",
-    "go": "Go, 1.26 or later",
+    "java": "a JDK, 25 or later",
+    "javac": "a JDK, 25 or later",
+    "mvn": "Apache Maven, 3.10 or later",
+    "go": "Go, 1.27 or later",
 }
 
 
