@@ -84,8 +84,10 @@ class RangeReader:
         held = (each for each in self.assignment if each.is_held)
         if any(retry.delays <= self.retries for each in held for retry in each.retries.values()):
             return []
-        free = [each for each in self.assignment if not each.is_held]
-        return oldest(free, [each for each in free if each.key not in self._fully_read], self._records_max)
+        left = [each for each in self.assignment if each.unhandled or each.key not in self._fully_read]
+        free = [each for each in left if not each.is_held]
+        unread = [each for each in free if each.key not in self._fully_read]
+        return oldest(free, unread if len(left) > 1 else [], self._records_max)  # one partition needs no lookahead
 
     def read(self) -> list[Record]:
         """Poll, and take all records that were read, without merging them."""
