@@ -29,7 +29,7 @@ class Delays:
     ) -> None:
         self.topics_ms = {topic: ceil(seconds * 1000) for topic, seconds in delays_s.items()}
         self.steps_ms = [ceil(seconds * 1000) for seconds in steps_s]
-        self._group = str(group)
+        self._group = group
         self._clock = clock
 
     @property

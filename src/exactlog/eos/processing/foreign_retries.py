@@ -28,7 +28,7 @@ def foreign_retry_error(options: ProcessorOptions, original: Record) -> ForeignR
     if options.dead_letter_topic is None:
         way_out = f"The retry still waits. Run a release that reads {topic}, or pass dead_letter_topic= to continue"
     else:
-        command = redrive_command(str(group), options.dead_letter_topic)
+        command = redrive_command(group, options.dead_letter_topic)
         way_out = f"Once every worker of the group reads {topic}, run `{command}`"
     return ForeignRetryError(
         f"a worker of group {group} got the retry of offset {original.offset()} of {topic}-{original.partition()}, "

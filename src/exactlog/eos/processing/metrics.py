@@ -31,7 +31,7 @@ class ProcessorMetrics:
         self.registry = registry = Registry()
         self.has_failed = False
         self._waits = waits
-        labels = {"group": str(group)}  # confluent-kafka accepts any object, such as a UUID
+        labels = {"group": group}
 
         def records(outcome: str) -> Counter:
             text = "Input records whose effect is committed."

@@ -195,7 +195,7 @@ def _require_incremental_rebalances(consumer: dict[str, Any]) -> None:
 def _check(config: Mapping[str, Any], group: str) -> None:
     if not config.get("bootstrap.servers") and not config.get("metadata.broker.list"):
         raise ConfigError("the settings have no bootstrap.servers", hint='Pass {"bootstrap.servers": "HOST:PORT"}.')
-    if config.get("group.id", group) != group:
+    if str(config.get("group.id", group)) != group:
         raise ConfigError(f"group.id={config['group.id']} differs from group={group!r}", hint="Remove group.id.")
     for key, hint in _RESERVED.items():
         if key in config:
