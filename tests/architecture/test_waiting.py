@@ -35,7 +35,7 @@ def test_no_test_module_defines_another_wait_until():
     defining = [
         path.relative_to(TESTS).as_posix()
         for path, source in sources.items()
-        if "def wait_until(" in source
+        if "def wait_until" in source
         and any(getattr(node, "name", "") == "wait_until" for node in ast.parse(source).body)
     ]
 

@@ -6,7 +6,14 @@ from contextlib import closing
 
 import pytest
 
-from exactlog.eos.processing.processor_format import LetterTopic, decode_letter_topic, encode_letter_topic
+from exactlog.core.log.positions import ReadPosition
+from exactlog.eos.processing.processor_format import (
+    LetterTopic,
+    decode_first_positions,
+    decode_letter_topic,
+    encode_first_positions,
+    encode_letter_topic,
+)
 from exactlog.errors import DataLossError, DecodeError, LogChangedError
 from exactlog.testing import Broker
 from tests.compatibility.write_processor_fixture import run_billing
@@ -48,3 +55,13 @@ def test_row_of_the_dead_letter_topic_keeps_its_layout():
     for other in (row.replace(":1,", ":2,"), "{}"):
         with pytest.raises(DecodeError):
             decode_letter_topic(other)
+
+
+def test_row_of_the_first_positions_keeps_its_layout():
+    row = '{"version":1,"positions":[["pay.exactlog-retry-1",0,{"offset":8}]]}'
+    positions = {("pay.exactlog-retry-1", 0): ReadPosition(8)}
+
+    assert (decode_first_positions(row), encode_first_positions(positions)) == (positions, row)
+    for other in (row.replace(":1,", ":2,"), "{}"):
+        with pytest.raises(DecodeError):
+            decode_first_positions(other)

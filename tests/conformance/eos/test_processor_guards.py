@@ -131,7 +131,7 @@ def test_commit_of_another_worker_during_a_start_is_not_taken_for_a_restore(brok
 
 
 @pytest.mark.parametrize("when", ["idle", "rebalancing"])
-def test_recreated_topic_stops_the_processor_before_it_handles_a_record(broker, start, when, monkeypatch):
+def test_recreated_topic_stops_the_processor_before_it_commits_a_record(broker, start, when, monkeypatch):
     # A periodic check would often notice first. The processor must not depend on that.
     monkeypatch.setattr(positions, "CHECK_INTERVAL_S", math.inf)
     monkeypatch.setattr(positions, "IDLE_CHECK_INTERVAL_S", math.inf)
@@ -151,6 +151,28 @@ def test_recreated_topic_stops_the_processor_before_it_handles_a_record(broker, 
     wait_until(lambda: running.done() or b"new" in invoices(broker))
     assert invoices(broker) == ORDERS
     assert isinstance(running.exception(), LogChangedError)
+
+
+@pytest.mark.parametrize("has_database", [False, True])
+def test_only_a_database_makes_a_live_record_wait_for_the_check(broker, start, monkeypatch, tmp_path, has_database):
+    monkeypatch.setattr(positions, "CHECK_INTERVAL_S", math.inf)
+    monkeypatch.setattr(positions, "IDLE_CHECK_INTERVAL_S", math.inf)
+    database = {"database": f"sqlite:///{tmp_path}/shop.db"} if has_database else {}
+    start(config={"heartbeat.interval.ms": 100}, **database)
+    assert final_invoices(broker) == ORDERS
+    heartbeats = broker.faults.delay("Heartbeat", 0)
+    heartbeats.wait_for_hits(3, timeout_s=TIMEOUT_S)  # the processor becomes idle
+    offsets, commits = broker.faults.delay("TxnOffsetCommit", 0), broker.faults.delay("EndTxn", 0)
+
+    with hold(broker, "OffsetForLeaderEpoch") as check:
+        broker.produce("orders", "5")
+        check.wait_for_hits(timeout_s=TIMEOUT_S)
+        if not has_database:
+            offsets.wait_for_hits(timeout_s=TIMEOUT_S)
+        heartbeats.wait_for_hits(heartbeats.hits + 3, timeout_s=TIMEOUT_S)
+        assert (offsets.hits, commits.hits) == (0 if has_database else 1, 0)
+
+    assert final_invoices(broker) == [*ORDERS, b"5"]
 
 
 def test_partition_that_could_not_start_does_not_skip_to_its_new_records(broker, start, monkeypatch):

@@ -190,7 +190,7 @@ def test_pattern_that_matches_its_own_retry_topic_keeps_the_delay(broker):
 
 def test_retry_of_a_newer_format_stops_the_run(broker):
     *headers, (name, source) = encode_retry_headers([], RetrySource("orders", 0, 2, 1, 0), "failed")
-    broker.create_topic(FIRST)
+    processor(broker, retry_delays_s=[600]).run(follow=False)  # a new group would skip the retry
     broker.produce(FIRST, "2", headers=dict([*headers, (name, b"2" + source[1:])]))
 
     with pytest.raises(DecodeError):

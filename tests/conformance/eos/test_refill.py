@@ -152,7 +152,7 @@ def test_failing_record_stops_a_refill_which_leaves_the_group_and_can_continue(b
 @pytest.mark.quick
 def test_restored_output_is_not_sent_again(broker, books):
     def handle(record, transaction):
-        if record.offset() == 2:
+        if record.offset() == 3:
             books.back_up()  # the previous batch's output is still stored
         books.bill(record, transaction)
 
@@ -160,7 +160,7 @@ def test_restored_output_is_not_sent_again(broker, books):
     books.restore()
     books.run(broker, refill=True)
 
-    assert books.calls == [2, 3, 4]
+    assert books.calls == [3, 4]
     assert books.rows() == sent(broker) == TEN[:5]
 
 

@@ -92,6 +92,22 @@ def test_refill_stops_if_a_deleted_retry_may_have_been_for_its_records(broker, b
         billing.run(refill=True)
 
 
+def test_refill_needs_no_retry_that_the_backup_had_passed(broker, books):
+    billing = FlakyBilling(broker, books, {2: 1})
+    billing.run()
+    billing.run(after_s=600)
+    books.back_up()
+    retries = TopicPartition("billing.exactlog-retry-1", 0)
+    with_client(broker.bootstrap_servers, lambda client: client.delete_records({retries: 1}))
+    order(broker, 5)
+    billing.run()
+    books.restore()
+
+    billing.run(refill=True)
+
+    assert books.rows() == TEN[:6]
+
+
 def refill_behind(broker, books, payments_ms):
     """Return the calls of a refill, with a timeout that is due at 10 minutes, and payments at these times."""
     broker.create_topic("timeouts")
