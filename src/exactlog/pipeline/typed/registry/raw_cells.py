@@ -2,6 +2,8 @@
 
 A value is read by the writer's type, so a changed decimal scale or time unit cannot change it. The cell gets that
 value, or the conversion raises one of `MISFITS`.
+
+The libraries return only raw numbers and bytes, because registries accept such a change as compatible.
 """
 
 import struct
