@@ -6,6 +6,13 @@ in the background whenever a subscribed topic changes, even while a callback is 
 has a valid generation, and records of a partition that another member already reads.
 
 Each rebalance protocol needs its own rule against that, so each has a class here.
+
+A group with both protocols moves partitions sooner, so a worker with `cooperative-sticky` describes its group before it
+commits during a rebalance, or long after its last poll.
+
+The generation comes from librdkafka's group metadata. If a later librdkafka changes that format, the output stays
+exact. A cooperative revocation then repeats its uncommitted calls, and a worker that ignores rebalances recovers only
+after `max.poll.interval.ms`.
 """
 
 import struct
