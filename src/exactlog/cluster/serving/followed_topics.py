@@ -2,6 +2,7 @@
 
 A partition is opened on first use. A task then reads each new version on a worker thread, and applies it on the event
 loop. Readers therefore see the newest published version, and never the committed bytes after it.
+After a compaction, and now and then to free memory, the partition is loaded again from the newest checkpoint.
 """
 
 import asyncio
