@@ -71,13 +71,13 @@ def render() -> str:
     topic_defaults = {key.broker_key for key in acting_keys}
     broker_rows = [_broker_row(key) for key in BROKER_CONFIG_KEYS if key.name not in topic_defaults]
     default_names = ", ".join(_names(key) for key in BROKER_CONFIG_KEYS if key.name in topic_defaults)
-    broker_rows.append((default_names, "", "", "", "*Dynamic.* The defaults of [topic keys](#topic)."))
+    broker_rows.append((default_names, "", "", "*Dynamic.* The defaults of [topic keys](#topic)."))
     topic_rows = [_topic_row(key) for key in acting_keys]
     inert_names = ", ".join(_names(key) for key in topic_keys if not key.acts)
-    topic_rows.append((inert_names, "", "", "", "", "*No effect.* They are only validated, stored and reported."))
+    topic_rows.append((inert_names, "", "", "", "*No effect.* They are only validated, stored and reported."))
     return TEMPLATE.format(
-        broker_table="\n".join(_table(("key", "type", "default", "valid", "description"), broker_rows)),
-        topic_table="\n".join(_table(("key", "type", "default", "broker key", "valid", "description"), topic_rows)),
+        broker_table="\n".join(_table(("key", "values", "default", "description"), broker_rows)),
+        topic_table="\n".join(_table(("key", "values", "default", "broker key", "description"), topic_rows)),
     )
 
 
@@ -93,18 +93,12 @@ def _names(key: ConfigKey) -> str:
 
 
 def _broker_row(key: ConfigKey) -> Sequence[str]:
-    return (
-        _names(key),
-        key.type.name.lower(),
-        _default(key),
-        _valid(key),
-        ("*Dynamic.* " * key.is_dynamic) + _description(key),
-    )
+    return _names(key), _values(key), _default(key), ("*Dynamic.* " * key.is_dynamic) + _description(key)
 
 
 def _topic_row(key: ConfigKey) -> Sequence[str]:
     broker_key = _names(BROKER_KEYS_BY_NAME[key.broker_key]) if key.broker_key is not None else ""
-    return _names(key), key.type.name.lower(), _default(key), broker_key, _valid(key), _description(key)
+    return _names(key), _values(key), _default(key), broker_key, _description(key)
 
 
 def _default(key: ConfigKey) -> str:
@@ -112,8 +106,9 @@ def _default(key: ConfigKey) -> str:
     return f"`{text}`" if text else "(empty)"
 
 
-def _valid(key: ConfigKey) -> str:
-    return "" if key.valid is None else str(key.valid)
+def _values(key: ConfigKey) -> str:
+    kind = key.type.name.lower()
+    return kind if key.valid is None else f"{kind}: {key.valid}"
 
 
 def _description(key: ConfigKey) -> str:
