@@ -76,7 +76,7 @@ class ArchiveTable:
                 self._append(header, batch)
 
     def seal(self) -> None:
-        """Upload the rest. An empty batch marks the end of the range, if no record is there."""
+        """Upload the rest. An empty batch marks the end of the range, if its last offset has no record."""
         end = self._offsets.stop
         if self._offsets and (not self._segments or self._segments[-1].next_offset < end):
             last = build_batch([NewRecord(None)], base_offset=Offset(end - 1))

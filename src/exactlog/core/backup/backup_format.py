@@ -180,7 +180,7 @@ class ArchivedRange(Struct, frozen=True, array_like=True, gc=False):
 
 
 class ArchivePlan(Struct, frozen=True, kw_only=True, tag_field="format", tag="exactlog-archive"):
-    """What an archive holds. It is decided once, and stored in the label before any record is uploaded.
+    """The contents of an archive. They are decided once, and stored in the label before any record is uploaded.
 
     Attributes:
         writer: a random id, which is part of the names of the objects with the records.

@@ -1,4 +1,4 @@
-"""Tells a processor's records that wait for their delay from those that are late.
+"""Distinguishes a processor's records that wait for their delay from those that are late.
 
 Both are unread, so lag cannot tell them apart. Only the workers know a topic's delay, and they report it to the broker
 (docs/formats/delay_report.md). The command line and HTTP collect the facts in their own ways, and share these rules.

@@ -1,4 +1,4 @@
-"""Tells the rows of a CSV table from the lines around it: totals, notes and units.
+"""Distinguishes the rows of a CSV table from the lines around it: totals, notes and units.
 
 A flag applies to every file of a load, although its user has looked at only one. So a flag leaves a line out only if
 the line differs from the rows. The evidence is in the *figure columns*, which hold only numbers and dates: a row has a
@@ -24,7 +24,7 @@ _NEAR_FIGURE: Final = re.compile(r"\s*(?!1/[^\W\d])[^\w\s]*[0-9]\S*\s*")
 
 
 class Doubt(NamedTuple):
-    """What a row looks like. If that is not clear, the row may as well be data, and `skip` does not leave it out."""
+    """The apparent kind of a row. If that is not clear, the row may be data, so `skip` does not leave it out."""
 
     kind: str
     is_clear: bool = True

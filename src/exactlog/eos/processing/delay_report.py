@@ -1,4 +1,4 @@
-"""Reports a worker's delays to its broker, which can then tell a waiting record from a late one.
+"""Reports a worker's delays to its broker, which can then distinguish a waiting record from a late one.
 
 The report is a commit to a partition that cannot exist (docs/formats/delay_report.md). So it needs only the permissions
 that a worker has, and any other broker rejects it. Nothing waits for its response, and its failure changes nothing.
