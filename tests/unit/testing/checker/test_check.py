@@ -1,3 +1,4 @@
+import inspect
 import re
 import subprocess
 import sys
@@ -7,7 +8,6 @@ import pytest
 from exactlog.testing import check
 from exactlog.testing.history import Recorder
 from exactlog.testing.history_format import Begin, End, Send, SendOffsets, Sent
-from tests.peers import PROJECT
 from tests.unit.testing.history_builder import Story, plain
 
 
@@ -66,9 +66,9 @@ def test_inconsistent_history_is_rejected(tmp_path, events, message):
 
 
 def test_every_finding_kind_is_documented():
-    page = (PROJECT / "docs" / "contributors" / "checker-findings.md").read_text()
+    source = inspect.getsource(check.Kind)
 
-    assert [kind for kind in check.Kind if f"| `{kind}` |" not in page] == []
+    assert [kind for kind in check.Kind if f'= "{kind}"\n    """' not in source] == []
 
 
 def test_checker_is_imported_lazily():
