@@ -382,7 +382,7 @@ def _list_item(member: Definition) -> str:
 def _signature(node: ast.stmt) -> str:
     if isinstance(node, ast.ClassDef):
         bases = ", ".join(map(ast.unparse, node.bases))
-        return f"class {node.name}({bases})" if bases else f"class {node.name}"
+        return f"class {_generic_name(node)}" + (f"({bases})" if bases else "")
     if not isinstance(node, Function):
         return ast.unparse(node)
     result = _result(node)
@@ -391,8 +391,12 @@ def _signature(node: ast.stmt) -> str:
         return f"{node.name}: {result}"
     words = [f"@{decorator}" for decorator in decorators if decorator.endswith(("method", "contextmanager"))]
     words.append("async def" if isinstance(node, ast.AsyncFunctionDef) else "def")
-    words.append(f"{node.name}({_parameters(node)})" + ("" if node.name == "__init__" else f" -> {result}"))
+    words.append(f"{_generic_name(node)}({_parameters(node)})" + ("" if node.name == "__init__" else f" -> {result}"))
     return " ".join(words)
+
+
+def _generic_name(node: ast.ClassDef | Function) -> str:
+    return f"{node.name}[{', '.join(map(ast.unparse, node.type_params))}]" if node.type_params else node.name
 
 
 def _parameters(function: Function) -> str:
