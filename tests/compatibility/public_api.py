@@ -38,7 +38,7 @@ STORED_SETTINGS = {
 def signature_of(value):
     """Return the signature without annotations and with `...` for each default, or None if Python cannot find one."""
     if isinstance(value, enum.EnumType):
-        value = type(value).__call__.__get__(value)  # Since Python 3.12, the class itself reports only `(*values)`.
+        value = type(value).__call__.__get__(value)  # The class itself reports only `(*values)`.
     try:
         parameters = inspect.signature(value).parameters.values()
     except TypeError, ValueError:

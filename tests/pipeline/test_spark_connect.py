@@ -18,7 +18,6 @@ from tests.support.written_topics import committed_in, committed_values
 pytestmark = [pytest.mark.peer, pytest.mark.timeout(1200), pytest.mark.xdist_group("own_spark")]
 
 CLIENT_TIMEOUT_S = 300
-STARTS_THREADS_AT_EXIT = not (3, 12) <= sys.version_info < (3, 12, 3)
 SERVER = """
 import sys
 from exactlog.pipeline import session
@@ -103,30 +102,6 @@ for customer in ("ana", "bo"):
         query.processAllAvailable()
 query.stop()
 """
-EXIT_WITHOUT_THREADS = """
-import sys, threading
-from contextlib import suppress
-from pyspark.sql import SparkSession
-from exactlog.pipeline import register, report_lag
-
-spark, address = SparkSession.builder.getOrCreate(), sys.argv[1]
-register(spark)
-orders = spark.readStream.format("exactlog").load(bootstrap=address, topics="orders")
-query = orders.writeStream.format("noop").start()
-report_lag(query, bootstrap=address, lag_group="out")
-
-def refuse(thread):
-    raise RuntimeError("can't create new thread at interpreter shutdown")
-
-def begin_exit():
-    threading.Thread.start = refuse
-    if sys.argv[2] == "during a poll":
-        with suppress(RuntimeError):
-            query.isActive
-
-threading._register_atexit(begin_exit)
-"""
-
 EXPORT = """
 import sys
 from pyspark.sql import SparkSession
@@ -243,14 +218,4 @@ def test_lookup_has_the_new_records_in_each_micro_batch(server, broker, tmp_path
     assert done.returncode == 0, done.stdout
     assert committed_values(broker.bootstrap_servers, "out") == [b"ana", b"bo"]
     assert "cannot report" not in done.stdout
-    if STARTS_THREADS_AT_EXIT:
-        assert "may lack" not in done.stdout
-        broker.wait_until_consumed("exactlog-reader-out", "orders")
-
-
-@pytest.mark.parametrize("moment", ["between polls", "during a poll"])
-def test_client_exits_on_a_python_that_starts_no_thread_during_its_exit(server, broker, tmp_path, moment):
-    done = run_client(server, tmp_path, "-c", EXIT_WITHOUT_THREADS, broker.bootstrap_servers, moment)
-
-    assert done.returncode == 0, done.stdout
-    assert "exactlog-reader-out may lack the last second of progress" in done.stdout
+    broker.wait_until_consumed("exactlog-reader-out", "orders")

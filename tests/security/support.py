@@ -5,7 +5,6 @@ from contextlib import contextmanager
 
 from msgspec.structs import astuple
 
-from exactlog.cluster.protocol.tls import TlsSocket
 from exactlog.core.protocol.messages.alter_user_scram_credentials import (
     AlterUserScramCredentialsRequest,
     ScramCredentialDeletion,
@@ -36,7 +35,6 @@ class SecureClient(RawClient):
     def __init__(self, port, context=None):
         super().__init__(port)
         if context is not None:
-            context.sslsocket_class = TlsSocket  # a broker may reset the connection before the handshake
             self._socket = context.wrap_socket(self._socket, server_hostname="localhost")
 
     @property

@@ -109,7 +109,6 @@ async def test_aiokafka(config, topic):
 
 @every_way
 @pytest.mark.slow
-@pytest.mark.filterwarnings("ignore:.*_text is deprecated:DeprecationWarning")  # raised by its import
 def test_kafka_python(config, topic):
     import kafka
 

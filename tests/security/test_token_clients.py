@@ -117,7 +117,6 @@ def test_history_stays_clean_with_logins_of_two_seconds(tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.filterwarnings("ignore:.*_text is deprecated:DeprecationWarning")  # raised by kafka-python's import
 async def test_python_clients_outlive_their_tokens():
     import kafka
     from kafka.net.sasl.oauth import AbstractTokenProvider as BlockingTokenProvider

@@ -3,17 +3,13 @@
 import asyncio
 import contextlib
 import threading
-import warnings
 
 import aiokafka
 import confluent_kafka
+import kafka
+from kafka.structs import OffsetAndMetadata, TopicPartition
 
 from tests.support.waiting import wait_until
-
-with warnings.catch_warnings():
-    warnings.filterwarnings("ignore", "(read|open)_text is deprecated", DeprecationWarning)  # on 3.11
-    import kafka
-    from kafka.structs import OffsetAndMetadata, TopicPartition
 
 PATIENCE_S = 20
 TIMEOUT_MS = 30_000

@@ -62,7 +62,7 @@ def read_url(
 
 def trusting(ca_file: str) -> ssl.SSLContext:
     """Return a context that trusts only the authorities in a PEM file. Raises `OSError`."""
-    # From Python 3.13 on, the default context rejects private authorities that omit an X.509 extension.
+    # The default context rejects private authorities that omit an X.509 extension.
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.load_verify_locations(ca_file)
     return context

@@ -63,7 +63,7 @@ class BlockingLoop:
         #   closing     `is_closing`: a thread has called `close`, and has queued the shutdown behind the earlier work.
         #   cleaning    `_shutdown`: that task runs `on_close`. The loop still accepts work.
         #   closed      `_is_closed`: it rejects new work, and cancels the remaining tasks.
-        #   ended       `_ended`: the loop has stopped. One `close` raises `_shutdown_error`, if the shutdown failed.
+        #   ended       The thread has ended. One `close` raises `_shutdown_error`, if the shutdown failed.
         self.guard = CloseGuard()
         self.is_closing = False
         self.owner: object = None
@@ -74,7 +74,6 @@ class BlockingLoop:
         self._is_closed = False
         self._shutdown: asyncio.Task[None] | None = None
         self._shutdown_error: BaseException | None = None
-        self._ended = threading.Event()
         self._submitting = threading.RLock()  # reentrant, because a finalizer may submit work
         self._cleanups: set[Cleanup] = set()
         """The cleanups of open iterators and blocks. They keep the async objects out of a garbage collection, in which
@@ -89,15 +88,12 @@ class BlockingLoop:
 
     def _run(self) -> None:
         isolate_event_loop()
-        try:
-            while self._shutdown is None or not self._shutdown.done():
-                # An exit in a callback interrupts the loop. Its task passes it to the caller once the loop continues.
-                with suppress(SystemExit, KeyboardInterrupt):
-                    self._loop.run_forever()
-            self._shutdown_error = self._shutdown.exception()
-            self._loop.close()
-        finally:
-            self._ended.set()
+        while self._shutdown is None or not self._shutdown.done():
+            # An exit in a callback interrupts the loop. Its task passes it to the caller once the loop continues.
+            with suppress(SystemExit, KeyboardInterrupt):
+                self._loop.run_forever()
+        self._shutdown_error = self._shutdown.exception()
+        self._loop.close()
 
     @property
     def is_inherited(self) -> bool:
@@ -248,7 +244,6 @@ class BlockingLoop:
         self._if_open(self._loop.call_soon_threadsafe, self._begin_shutdown)
         if threading.current_thread() is self._thread or works_for(self._loop):
             return
-        self._ended.wait()  # before Python 3.13, an interrupted `join` cannot be repeated
         self._thread.join()
         error, self._shutdown_error = self._shutdown_error, None
         if error is not None:

@@ -22,22 +22,13 @@ def _subclass_of(base: type[threading.Thread]) -> Callable[[Callable[[], object]
     """Define the class late, because gevent can replace `Thread` after the import. The original's `join` would hang."""
 
     class HandlerThread(base):  # type: ignore[misc, valid-type]
-        _is_in_target = False  # before Python 3.13, a starting thread reads its own `daemon` for the shutdown
-
         def __init__(self, target: Callable[[], object], name: str) -> None:
             super().__init__(target=target, name=name, daemon=True)
             self._is_creator_daemon = threading.current_thread().daemon
 
         @property
         def daemon(self) -> bool:
-            is_seen_from_inside = self._is_in_target and self.ident == threading.get_ident()
+            is_seen_from_inside = self.ident == threading.get_ident()
             return self._is_creator_daemon if is_seen_from_inside else True
-
-        def run(self) -> None:
-            self._is_in_target = True
-            try:
-                super().run()
-            finally:
-                self._is_in_target = False
 
     return HandlerThread

@@ -261,7 +261,7 @@ class AiokafkaClient:
             raise self._errors.IllegalOperation(f"{error}; a producer runs one transaction at a time") from None
 
     async def _with_timeout(self, call: Awaitable[Result], timeout_s: float) -> Result:
-        async with asyncio.timeout(timeout_s):  # on Python 3.11, `wait_for` can swallow a cancellation
+        async with asyncio.timeout(timeout_s):
             return await call
 
     def typed(self, error: Exception, *, doing: str) -> TransactionError | None:

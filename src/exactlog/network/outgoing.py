@@ -18,8 +18,7 @@ def write_parts(
         transport: the destination.
         parts: byte strings or byte-format views. The transport may keep them, so do not modify them afterwards.
         byte_count: their total size.
-        is_vectored: whether `transport.writelines` passes several buffers to one system call. uvloop's does. asyncio's
-            joins them first (Python 3.11) or skips flow control (3.12.0 to 3.12.8).
+        is_vectored: whether to call `transport.writelines`, which passes several buffers to one system call.
     """
     if byte_count < JOIN_BYTES_MAX:
         transport.write(b"".join(parts))

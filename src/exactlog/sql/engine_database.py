@@ -324,8 +324,7 @@ class SqliteEngine(EngineDatabase):
         self._driver.autocommit = mode
 
     def _configure(self) -> None:
-        if legacy := getattr(sqlite3, "LEGACY_TRANSACTION_CONTROL", None):  # from Python 3.12 on
-            self._set_autocommit(legacy)
+        self._set_autocommit(sqlite3.LEGACY_TRANSACTION_CONTROL)
         finished(self._driver.rollback())
         if (wait_ms := self.guard.lock_wait_ms_max) is not None:
             [row] = self._pragma("busy_timeout")

@@ -3,12 +3,9 @@
 import contextlib
 import re
 import time
-import warnings
 
-with warnings.catch_warnings():
-    warnings.filterwarnings("ignore", "(read|open)_text is deprecated", DeprecationWarning)  # on 3.11
-    import kafka
-    import kafka.admin
+import kafka
+import kafka.admin
 
 from tests.conformance.clients.client_interface import (
     BYTES_MAX,

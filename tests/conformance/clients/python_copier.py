@@ -7,15 +7,11 @@ import asyncio
 import base64
 import json
 import sys
-import warnings
 
 import aiokafka
 import confluent_kafka as confluent
-
-with warnings.catch_warnings():
-    warnings.filterwarnings("ignore", "(read|open)_text is deprecated", DeprecationWarning)  # on 3.11
-    import kafka
-    from kafka.structs import OffsetAndMetadata
+import kafka
+from kafka.structs import OffsetAndMetadata
 
 from tests.conformance.clients.client_interface import PATIENCE_S, Copying
 from tests.conformance.clients.member_events import say

@@ -8,18 +8,14 @@ import faulthandler
 import logging
 import sys
 import time
-import warnings
 from pathlib import Path
 
 import aiokafka
 import confluent_kafka as confluent
+import kafka
 from aiokafka.coordinator.assignors import range as aiokafka_range
 from aiokafka.coordinator.assignors import roundrobin as aiokafka_roundrobin
-
-with warnings.catch_warnings():
-    warnings.filterwarnings("ignore", "(read|open)_text is deprecated", DeprecationWarning)  # on 3.11
-    import kafka
-    from kafka.coordinator.assignors import cooperative_sticky, range, roundrobin  # noqa: A004  kafka-python's names
+from kafka.coordinator.assignors import cooperative_sticky, range, roundrobin  # noqa: A004  kafka-python's names
 
 from tests.conformance.clients.member_events import Wanted, membership, say, say_records
 

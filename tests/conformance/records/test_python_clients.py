@@ -3,17 +3,19 @@
 Both clients implement the record format themselves. aiokafka has two implementations, in C and in Python.
 """
 
-import warnings
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
 import aiokafka.record.default_records as aiokafka_default
+import kafka.record.default_records as kafka_python_default
 import pytest
 from aiokafka.record._crecords.default_records import DefaultRecordBatch as AiokafkaBatchC
 from aiokafka.record._crecords.default_records import DefaultRecordBatchBuilder as AiokafkaBuilderC
 from aiokafka.record.legacy_records import _LegacyRecordBatchBuilderPy
 from hypothesis import given
 from hypothesis import strategies as st
+from kafka.record.legacy_records import LegacyRecordBatchBuilder
+from kafka.record.memory_records import MemoryRecords
 
 from exactlog.core.codec.compression import Compression
 from exactlog.core.model.error_code import ErrorCode
@@ -24,12 +26,6 @@ from exactlog.core.record.control_record_format import TransactionMarker
 from exactlog.core.record.record_format import Record, decode_records
 from exactlog.core.record.record_validation import InvalidRecords, RecordRules, ValidRecords
 from tests.support.stored_bytes import build_marker_batch
-
-with warnings.catch_warnings():
-    warnings.filterwarnings("ignore", "(read|open)_text is deprecated", DeprecationWarning)  # on 3.11
-    import kafka.record.default_records as kafka_python_default
-    from kafka.record.legacy_records import LegacyRecordBatchBuilder
-    from kafka.record.memory_records import MemoryRecords
 
 
 class Client(NamedTuple):

@@ -14,8 +14,6 @@ WITH_CALLBACKS = [
     name for name in HANDLES if name.startswith(("pro", "block")) or name.endswith(("apply", "update", "transaction"))
 ]
 
-STARTS_NO_THREAD_AFTER_MAIN = (3, 12, 0) <= sys.version_info[:3] <= (3, 12, 2)  # CPython issue 113964
-
 
 def handles(names, *, quick=()):
     cases = [pytest.param(name, marks=[pytest.mark.quick] if name in quick else []) for name in names]
@@ -57,10 +55,7 @@ def test_signal_handler_may_close_and_exit(run):
 
 @handles([name for name in HANDLES if name != "eventsourcing-embedded"], quick=["projection", "eventsourcing"])
 def test_thread_keeps_working_after_the_main_thread_returns(run, handle):
-    if STARTS_NO_THREAD_AFTER_MAIN and handle.startswith(("projection", "processor")):
-        assert run("thread_after_main") == (0, "can't create new thread at interpreter shutdown", [1])
-    else:
-        assert run("thread_after_main") == (0, "", [1, 2])
+    assert run("thread_after_main") == (0, "", [1, 2])
 
 
 @handles(["eventsourcing-embedded"])

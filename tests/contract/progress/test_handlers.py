@@ -79,7 +79,6 @@ def test_each_kind_of_handler_outlasts_a_garbage_collection(broker, tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(sys.version_info < (3, 12), reason="eager tasks need Python 3.12")
 def test_each_asyncio_worker_finishes_with_eager_tasks(broker, tmp_path):
     kinds = [kind for kind in KINDS if kind.startswith(("run_async", "asyncio"))]
     check_all_finish(broker, tmp_path, kinds, task_factory=asyncio.eager_task_factory)

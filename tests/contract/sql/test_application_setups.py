@@ -2,7 +2,6 @@
 
 import pwd
 import sqlite3
-import sys
 from contextlib import closing, suppress
 
 import asyncpg
@@ -29,7 +28,6 @@ from tests.support.tcp_proxy import needs_packet_filter
 ENGINES = POSTGRES[1:]
 
 
-@pytest.mark.skipif(sys.version_info < (3, 12), reason="sqlite3 has no autocommit attribute")
 @on(SQLITE[1:])
 @pytest.mark.parametrize("autocommit", [True, False])
 def test_sqlite_engine_commits_the_good_rows_with_each_value_of_autocommit(service, autocommit):

@@ -11,8 +11,6 @@ from exactlog.concurrency.held_tasks import as_future, start_task, submit_task
 
 @pytest.fixture
 async def eager():
-    if not hasattr(asyncio, "eager_task_factory"):
-        pytest.skip("eager tasks need Python 3.12")
     loop = asyncio.get_running_loop()
     loop.set_task_factory(asyncio.eager_task_factory)
     yield

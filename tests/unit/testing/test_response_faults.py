@@ -2,8 +2,8 @@
 
 import re
 import threading
-import warnings
 
+import kafka
 import pytest
 from confluent_kafka import Consumer, Producer
 
@@ -17,10 +17,6 @@ from exactlog.testing import Broker, BrokerNotRunningError, ErrorCode
 from tests.support.raw_client import BY_ID, ConnectionClosed, RawClient, batch_of, fetch_request, produce_request
 from tests.support.raw_groups import Member, commit, form_group
 from tests.support.waiting import wait_until
-
-with warnings.catch_warnings():
-    warnings.filterwarnings("ignore", "(read|open)_text is deprecated", DeprecationWarning)  # on 3.11
-    import kafka
 
 HOUR_MS = 3_600_000
 

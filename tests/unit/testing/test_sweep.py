@@ -204,7 +204,6 @@ def test_timeline_of_a_noisy_worker_keeps_the_fault():
     assert last.endswith(" [2J999")
 
 
-@pytest.mark.skipif(not hasattr(os, "waitid"), reason="macOS has waitid only from Python 3.13")
 def test_worker_has_stopped_when_the_freeze_returns():
     with closing(Worker("w", Command(["sleep", "600"], os.environ, None), Timeline())) as worker:
         for _ in range(20):

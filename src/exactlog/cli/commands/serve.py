@@ -41,7 +41,7 @@ STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 KILL_AT: Final = "EXACTLOG_KILL_AT"
 ANY_ADDRESS: Final = frozenset({"0.0.0.0", "::", ""})  # noqa: S104  compared, not bound
 COMPILED_THROW_WARNING: Final = r"the \(type, exc, tb\) signature of throw\(\) is deprecated"
-"""From Python 3.12 on, mypyc's code causes this warning whenever it passes an exception to something that it awaits.
+"""mypyc's code causes this warning whenever it passes an exception to something that it awaits.
 
 With `PYTHONWARNINGS=error`, the warning would replace that exception, even a cancellation.
 """

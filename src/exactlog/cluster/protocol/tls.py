@@ -8,21 +8,6 @@ from msgspec import Struct
 from exactlog.core.model.errors import ConfigError
 
 
-class TlsSocket(ssl.SSLSocket):
-    """A TLS socket that closes itself if `wrap_socket` finds that the peer has already reset the connection.
-
-    `wrap_socket` takes over the descriptor and probes it with `recv`. Python 3.11.7 lets the probe's error escape
-    without closing the new socket, which the caller never receives.
-    """
-
-    def recv(self, buflen: int = 1024, flags: int = 0) -> bytes:
-        try:
-            return super().recv(buflen, flags)
-        except ConnectionError:
-            self.close()
-            raise
-
-
 class ClusterTls(Struct, frozen=True):
     """The PEM files of one member or operator.
 
@@ -41,7 +26,6 @@ class ClusterTls(Struct, frozen=True):
             OSError: a file is missing or invalid. The message names it.
         """
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if is_server else ssl.PROTOCOL_TLS_CLIENT)
-        context.sslsocket_class = TlsSocket
         context.minimum_version = ssl.TLSVersion.TLSv1_2
         context.verify_mode = ssl.CERT_REQUIRED
         try:

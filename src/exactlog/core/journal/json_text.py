@@ -10,7 +10,7 @@ from exactlog.core.text.json_depth import is_too_deep
 from exactlog.type_preparation import prepared
 
 NESTING_MAX: Final = 800
-"""The depth of new JSON. Python 3.11 parses 1,000 levels, less the depth of the reader's own call stack."""
+"""The depth of new JSON. A reader that recurses in Python gets 1,000 levels, less the depth of its own call stack."""
 
 _validate: Final = msgspec.json.Decoder(prepared(msgspec.Raw)).decode
 

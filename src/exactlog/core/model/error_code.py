@@ -153,7 +153,7 @@ class ErrorCode(IntEnum):
 
 
 NO_ERROR: Final = ErrorCode.NONE
-"""An alias for hot paths. In Python 3.11, reading an enum member through its class takes eight times as long."""
+"""An alias for hot paths. Reading an enum member through its class takes four times as long."""
 
 _RETRIABLE = frozenset(
     {

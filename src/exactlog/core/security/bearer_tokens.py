@@ -19,7 +19,7 @@ INVALID_TOKEN: Final = b'{"status":"invalid_token"}'
 """The broker's challenge for a bad token. It reports the failure after the client has acknowledged this."""
 
 _TIME_S_MAX: Final = 2**40
-_MESSAGE: Final = re.compile(r"n,(?:a=(?P<acting_as>[^,]++))?,\x01(?P<pairs>(?>(?:[A-Za-z]++=[^\x01]*+\x01)+))\x01")
+_MESSAGE: Final = re.compile(r"n,(?:a=(?P<acting_as>[^,]++))?,\x01(?P<pairs>(?:[A-Za-z]++=[^\x01]*+\x01)++)\x01")
 _AUTH: Final = re.compile(rf"(?:^|\x01)auth=(?i:bearer) ++({TOKEN_SYNTAX})\x01")
 
 

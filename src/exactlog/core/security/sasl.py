@@ -26,11 +26,10 @@ PLAIN: Final = "PLAIN"
 OAUTHBEARER: Final = "OAUTHBEARER"
 
 _CLIENT_ITERATIONS_MAX: Final = 1_000_000  # bounds the work that a broker can demand of a client
-# Python before 3.11.5 mishandles a possessive group, so groups use the equivalent atomic form.
-_NAME: Final = r"(?>(?:[^=,\0]|=2C|=3D)+)"
+_NAME: Final = r"(?:[^=,\0]|=2C|=3D)++"
 _NONCE: Final = r"[\x21-\x2b\x2d-\x7e]++"
 _BASE64: Final = r"[A-Za-z0-9+/=]++"
-_EXTENSIONS: Final = r"(?>(?:,(?!p=)[A-Za-z]++=[^,]*+)*)"
+_EXTENSIONS: Final = r"(?:,(?!p=)[A-Za-z]++=[^,]*+)*+"
 _CLIENT_FIRST: Final = re.compile(
     rf"(?P<header>[ny],(?:a=(?P<acting_as>{_NAME}))?,)(?P<bare>n=(?P<user>{_NAME}),r=(?P<nonce>{_NONCE}){_EXTENSIONS})"
 )

@@ -57,7 +57,7 @@ class TransactionState(IntEnum):
         return "".join(word.capitalize() for word in self.name.split("_"))
 
 
-# Every transaction uses these. In Python 3.11, looking up a member through its class is eight times slower.
+# Every transaction uses these. Looking up a member through its class takes four times as long.
 EMPTY: Final = TransactionState.EMPTY
 ONGOING: Final = TransactionState.ONGOING
 PREPARE_COMMIT: Final = TransactionState.PREPARE_COMMIT

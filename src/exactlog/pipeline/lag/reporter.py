@@ -97,12 +97,6 @@ class LagReporter:
         self._closing.set()
         self._thread.join()
 
-    def abandon(self, reason: str) -> None:
-        """Let the program exit without waiting for a last report."""
-        atexit.unregister(self.close)
-        if not self._is_last:
-            _log.warning("the group %s may lack the last second of progress, because %s", self._group.group_id, reason)
-
     def _run(self) -> None:
         while not self._is_last:
             self._closing.wait(_POLL_S if self._failure_code is None else _RETRY_S)

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import cache, partial
 from typing import TYPE_CHECKING, Any, Final
-from weakref import WeakSet, WeakValueDictionary
+from weakref import WeakValueDictionary
 
 from msgspec.structs import replace
 
@@ -25,10 +25,6 @@ if TYPE_CHECKING:
     from pyspark.sql.streaming.query import StreamingQuery
 
 _REPORTERS: Final[WeakValueDictionary[LagGroup, LagReporter]] = WeakValueDictionary()
-_REMOTE_CLIENTS: Final[WeakSet[object]] = WeakSet()
-_NO_THREADS_AT_EXIT: Final = (
-    "this Python starts no thread during its exit. Call report_lag again when the query has ended, or upgrade Python."
-)
 
 
 def report_lag(query: "StreamingQuery", *, bootstrap: str | Connection, lag_group: str) -> None:
@@ -57,8 +53,6 @@ def report_lag(query: "StreamingQuery", *, bootstrap: str | Connection, lag_grou
         earlier.close()  # The last report of an earlier run must not overwrite the progress of this one.
     _REPORTERS[group] = LagReporter(group, partial(_finished_offsets, query), lambda: query.isActive)
     if _is_remote(query):
-        if (session := getattr(query, "_session", None)) is not None:  # a private name of PySpark
-            _REMOTE_CLIENTS.add(session.client)
         _close_reporters_before_thread_pools()
 
 
@@ -74,23 +68,8 @@ def _close_reporters_before_thread_pools() -> None:
 
 
 def _make_last_reports() -> None:
-    """Close the reporters, or abandon them if Python starts no thread during its exit, like 3.12.0 to 3.12.2.
-
-    gRPC starts a thread for a call. If it cannot, that call fails, and the client's next one waits forever. A poll in
-    progress can be the call that fails, so PySpark's own call at the exit, which cannot succeed either, is left out.
-    """
-    reporters = list(_REPORTERS.values())
-    try:
-        threading.Thread(name="exactlog-lag-probe").start()
-    except RuntimeError:
-        for client in _REMOTE_CLIENTS:
-            if clean_up := getattr(client, "_on_exit", None):
-                atexit.unregister(clean_up)
-        for reporter in reporters:
-            reporter.abandon(_NO_THREADS_AT_EXIT)
-    else:
-        for reporter in reporters:
-            reporter.close()
+    for reporter in list(_REPORTERS.values()):
+        reporter.close()
 
 
 def _finished_offsets(query: "StreamingQuery") -> list[SourceOffsets]:

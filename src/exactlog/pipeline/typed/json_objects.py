@@ -18,7 +18,7 @@ import pyarrow.json
 
 from exactlog.core.text.json_depth import is_too_deep
 
-_NESTING_MAX: Final = 1_000  # about where the parser of Python 3.11 stops
+_NESTING_MAX: Final = 1_000  # Python's default recursion limit
 ROWS_IN_PYTHON_MAX: Final = 128
 """A range that Arrow rejects is halved until it has at most this many values, which Python then parses."""
 

@@ -197,7 +197,7 @@ def strptime_format(pattern: str) -> str:
         raise InvalidOptionError(f"the pattern {pattern!r} has the unknown part {token[0]}", hint=_PATTERN_HINT)
 
     found = pattern if "%" in pattern else _TOKEN.sub(translate, pattern)
-    # A pattern without a year is not tried, because `strptime` warns about it since Python 3.13.
+    # A pattern without a year is not tried, because `strptime` warns about it.
     has_year = not _YEAR_DIRECTIVES.isdisjoint(re.findall(r"%[EO]?(.)", found))
     try:
         parsed = datetime.strptime(_PROBE.strftime(found), found) if has_year else None  # noqa: DTZ007  no zone is used

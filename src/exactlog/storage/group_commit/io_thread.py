@@ -62,7 +62,7 @@ class IoThread:
         thread = self._runtime.thread(target=self._run, name="exactlog-round", daemon=True)
         try:
             thread.start()
-        except RuntimeError:  # The process may not have more threads, or it is ending on Python 3.12.0 to 3.12.2.
+        except RuntimeError:  # The process may not have more threads.
             return None
         return thread
 

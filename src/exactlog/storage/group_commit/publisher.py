@@ -27,7 +27,7 @@ RETRY_DELAY_MS = 1_000  # A full disk usually stays full for a while.
 PARTITIONS_PER_PUBLICATION_MAX: Final = 64  # Rounds wait for a publication, and this one takes about 15 ms.
 _BACKLOG_DELAY_MS: Final = 2  # Lets rounds run between the publications of a backlog.
 
-# Looking up an enum member through its class is slow in Python 3.11.
+# Looking up an enum member through its class is slow.
 _IDLE: Final = PublisherState.IDLE
 _SCHEDULED: Final = PublisherState.SCHEDULED
 _WRITING: Final = PublisherState.WRITING

@@ -54,7 +54,7 @@ _FLUSH_POLL_S: Final = 0.001
 _IS_LEADING: Final = attrgetter("is_leading")
 _INCOMPLETE: Final = WriteFailed("the group commit was cancelled because one of its partitions failed", 0)
 
-# Looking up an enum member through its class is slow in Python 3.11.
+# Looking up an enum member through its class is slow.
 _IDLE: Final = SchedulerState.IDLE
 _SCHEDULED: Final = SchedulerState.SCHEDULED
 _GATHERING: Final = SchedulerState.GATHERING

@@ -81,8 +81,6 @@ class Worker:
 
         On a busy machine, the client's other threads would meanwhile see the fault, and reconnect or retry.
         """
-        if not hasattr(os, "waitid"):  # macOS has it from Python 3.13
-            return
         deadline_s = now_s() + _STOP_TIMEOUT_S
         changes = os.WSTOPPED | os.WEXITED | os.WNOHANG | os.WNOWAIT
         with suppress(ChildProcessError):  # the process has ended, and `is_running` has seen that
