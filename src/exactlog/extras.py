@@ -50,7 +50,7 @@ class Bounds(NamedTuple):
 
 
 BOUNDS_BY_PACKAGE: Final = {
-    "aiokafka": Bounds("aiokafka", "0.11", "0.16"),
+    "aiokafka": Bounds("aiokafka", "0.13", "0.16"),
     "eventsourcing": Bounds("eventsourcing", "9.5.1", "9.6"),
     "pyiceberg": Bounds("iceberg", "0.12", "0.13"),
     "pyspark": Bounds("spark", "4.0", "5"),

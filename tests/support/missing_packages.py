@@ -1,9 +1,11 @@
 """Skips the tests of the packages that the lock files leave out on Python 3.15, and only on that version."""
 
 import sys
+from importlib import metadata
 from importlib.util import find_spec
 
 import pytest
+from packaging.requirements import Requirement
 
 _REASONS = {
     "cassandra": "cassandra-driver has no wheel for Python 3.15",
@@ -26,3 +28,9 @@ class CassandraModule(pytest.Module):
     def collect(self):
         skip_without("cassandra")
         return super().collect()
+
+
+def declared(package):
+    """Return the installed exactlog's requirement for a package, such as `uvloop>=0.22.1`."""
+    (bounds,) = {each.specifier for each in map(Requirement, metadata.requires("exactlog")) if each.name == package}
+    return f"{package}{bounds}"

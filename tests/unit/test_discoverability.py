@@ -10,6 +10,7 @@ import pytest
 
 from exactlog.errors import ConfigError
 from exactlog.extras import install_hint
+from tests.support.missing_packages import declared
 
 WITHOUT_EXTRAS = "import sys; sys.modules.update(pyspark=None, pyarrow=None, deltalake=None, eventsourcing=None)\n"
 
@@ -45,7 +46,7 @@ def test_import_names_the_missing_extra(program, extra):
 
 
 def test_install_hint_needs_no_clone():
-    assert " 'confluent-kafka>=2.6' 'uvloop>=0.21'`" in install_hint("kafka", "speed")
+    assert f" '{declared('confluent-kafka')}' '{declared('uvloop')}'`" in install_hint("kafka", "speed")
 
 
 def test_traceback_shows_the_current_hint_once_and_keeps_other_notes():

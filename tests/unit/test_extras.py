@@ -14,6 +14,7 @@ from exactlog.pipeline.export.formats import table_format
 from exactlog.pipeline.spark.spark_requirements import SparkMissingError
 from exactlog.testing import Broker
 from tests.architecture.tree import PACKAGE, PROJECT
+from tests.support.missing_packages import declared
 
 
 @pytest.mark.parametrize("package", BOUNDS_BY_PACKAGE)
@@ -21,12 +22,12 @@ def test_checked_bounds_are_those_of_the_extra(package):
     extra, lowest, below = BOUNDS_BY_PACKAGE[package]
     extras = tomllib.loads((PROJECT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
 
-    (declared,) = (each for each in map(Requirement, extras[extra]) if each.name == package)
+    (requirement,) = (each for each in map(Requirement, extras[extra]) if each.name == package)
 
-    assert declared.specifier == f">={lowest},<{below}"
+    assert requirement.specifier == f">={lowest},<{below}"
 
 
-@pytest.mark.parametrize("version", ["0.9.0", "0.10.9", "0.16.0", "0.16.0rc1", "1.0"])
+@pytest.mark.parametrize("version", ["0.9.0", "0.12.9", "0.16.0", "0.16.0rc1", "1.0"])
 def test_version_outside_the_bounds_is_rejected_with_the_command_that_installs_another(version):
     with pytest.raises(ConfigError, match=version) as raised:
         require_supported("aiokafka", ConfigError, version=version)
@@ -56,12 +57,12 @@ def test_hint_installs_the_packages_into_the_running_environment(tmp_path, monke
     monkeypatch.setattr("sys.executable", str(python))
     monkeypatch.setenv("PATH", str(python.parent))
 
-    assert f"`{command.format(python=python)} 'confluent-kafka>=2.6'`" in install_hint("kafka")
+    assert f"`{command.format(python=python)} '{declared('confluent-kafka')}'`" in install_hint("kafka")
 
 
 def test_hint_names_only_the_packages_that_this_python_can_install(monkeypatch):
     monkeypatch.setattr("exactlog.extras.sys", SimpleNamespace(**vars(sys) | {"version_info": (3, 14, 0)}))
-    assert "'cassandra-driver>=3.29.1'" in install_hint("cassandra")
+    assert f"'{declared('cassandra-driver')}'" in install_hint("cassandra")
     assert "ptars" in install_hint("registry")
 
     monkeypatch.setattr("exactlog.extras.sys.version_info", (3, 15, 0))

@@ -1,6 +1,5 @@
 """The settings of Azure Blob Storage and Data Lake Storage, from the address and the `AZURE_*` variables."""
 
-import logging
 import re
 from functools import lru_cache
 from os import environ
@@ -23,9 +22,6 @@ if TYPE_CHECKING:
     from obstore.store import AzureStore
     from pyarrow.fs import FileSystem
 
-_log = logging.getLogger(__name__)
-
-_ARROW_WITH_IDENTITY: Final = 21
 _PUBLIC_CLOUD: Final = "core.windows.net"
 _HOST: Final = re.compile(r"(?P<account>[a-z0-9]+)(?:\.(?:dfs|blob)\.core\.windows\.net)?")
 _IDENTITY_VARIABLES: Final = ("AZURE_CLIENT_ID", "AZURE_CREDENTIAL_TYPE", "AZURE_USE_AZURE_CLI", "IDENTITY_ENDPOINT")
@@ -185,13 +181,8 @@ def _connection_string() -> dict[str, str]:
 
 @lru_cache(maxsize=8)
 def _arrow_filesystem(azure: AzureSettings) -> "FileSystem":
-    from pyarrow import __version__  # noqa: PLC0415  optional dependency
-    from pyarrow.fs import AzureFileSystem  # noqa: PLC0415
+    from pyarrow.fs import AzureFileSystem  # noqa: PLC0415  optional dependency
 
-    login = azure.login()
-    if login.keys() == {"client_id"} and int(__version__.partition(".")[0]) < _ARROW_WITH_IDENTITY:
-        _log.warning("pyarrow %s ignores AZURE_CLIENT_ID and uses the default identity; upgrade it", __version__)
-        login = {}
     url = urlsplit(azure.endpoint)
     # Arrow puts the account before an authority that starts with a dot, and after any other.
     authority = url.netloc if url.path else url.netloc.removeprefix(azure.account)
@@ -201,5 +192,5 @@ def _arrow_filesystem(azure: AzureSettings) -> "FileSystem":
         blob_storage_authority=authority,
         dfs_storage_scheme=url.scheme,
         dfs_storage_authority=authority.replace(".blob.", ".dfs.", 1),
-        **login,
+        **azure.login(),
     )

@@ -1,6 +1,5 @@
 """The settings of Amazon S3 and compatible stores, from the `AWS_*` variables and profiles."""
 
-import logging
 import re
 from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta
@@ -28,9 +27,6 @@ if TYPE_CHECKING:
     from obstore.store import S3Credential, S3Store
     from pyarrow.fs import FileSystem
 
-_log = logging.getLogger(__name__)
-
-_ARROW_WITH_ALL_OPTIONS: Final = 21
 _OBSTORE_RENEWAL_LEAD: Final = timedelta(minutes=5)
 """obstore keeps its keys until this long before they expire, even if the bucket rejects them."""
 
@@ -182,16 +178,12 @@ def _read_profile(*, has_credentials: bool) -> tuple[Mapping[str, str], AwsProfi
 
 @lru_cache(maxsize=8)
 def _arrow_filesystem(s3: S3Settings) -> "FileSystem":
-    from pyarrow import __version__, fs  # noqa: PLC0415  optional dependency
+    from pyarrow import fs  # noqa: PLC0415  optional dependency
 
-    options: dict[str, object] = {}
-    if int(__version__.partition(".")[0]) >= _ARROW_WITH_ALL_OPTIONS:
-        # A small file then takes one request, and a failed write leaves no partial upload.
-        options["allow_delayed_open"] = True
-        if s3.ca_bundle and Path(s3.ca_bundle).is_file():  # A worker may lack the driver's file.
-            options["tls_ca_file_path"] = s3.ca_bundle
-    elif s3.ca_bundle:
-        _log.warning("pyarrow %s ignores AWS_CA_BUNDLE and uses the system's authorities; upgrade it", __version__)
+    # A small file then takes one request, and a failed write leaves no partial upload.
+    options: dict[str, object] = {"allow_delayed_open": True}
+    if s3.ca_bundle and Path(s3.ca_bundle).is_file():  # A worker may lack the driver's file.
+        options["tls_ca_file_path"] = s3.ca_bundle
     return fs.S3FileSystem(
         access_key=s3.access_key,
         secret_key=s3.secret_key,

@@ -88,15 +88,13 @@ def test_token_of_an_iceberg_catalog_replaces_the_login_of_the_environment(monke
     assert location_of("gs://lake/a", {"gcs.oauth2.token": "t"}).store.token == "t"
 
 
-@pytest.mark.parametrize(("version", "arrow_id"), [("21.0.0", "c"), ("20.0.0", None)])
-def test_user_assigned_identity_is_passed_to_each_library_that_takes_it(resolve, monkeypatch, version, arrow_id):
+def test_user_assigned_identity_is_passed_to_each_library(resolve, monkeypatch):
     monkeypatch.setattr(azure, "_arrow_filesystem", azure._arrow_filesystem.__wrapped__)
-    monkeypatch.setattr("pyarrow.__version__", version)
     settings = resolve(LONG, AZURE_CLIENT_ID="c")
 
     with patch("pyarrow.fs.AzureFileSystem") as arrow, patch("obstore.store.AzureStore") as obstore:
         settings.arrow_filesystem()
         settings.object_store("lake")
 
-    assert arrow.call_args.kwargs.get("client_id") == arrow_id
+    assert arrow.call_args.kwargs["client_id"] == "c"
     assert obstore.call_args.kwargs["config"]["client_id"] == settings.delta_options()["client_id"] == "c"

@@ -5,7 +5,6 @@ import os
 import pickle
 from datetime import UTC, datetime, timedelta
 
-import pyarrow as pa
 import pytest
 import trustme
 
@@ -58,13 +57,13 @@ def test_variables_give_the_settings_and_the_keys_stay_hidden(resolve):
     assert "hidden" not in repr(settings)
 
 
-def test_each_allowed_pyarrow_takes_the_settings_or_gets_a_warning(resolve, tmp_path, caplog):
-    """`make test-lowest` runs this with a pyarrow that lacks some of the options."""
+def test_pyarrow_gets_the_private_authority(resolve, tmp_path):
     trustme.CA().cert_pem.write_to_path(tmp_path / "ca.pem")
     settings = resolve(**KEYS, ENDPOINT_URL="http://127.0.0.1:9", CA_BUNDLE=str(tmp_path / "ca.pem"))
 
-    assert settings.arrow_filesystem().region == "us-east-1"
-    assert ("ignores AWS_CA_BUNDLE" in caplog.text) == (pa.cpp_version_info.major < 21)
+    _, (options,) = settings.arrow_filesystem().__reduce__()
+
+    assert (options["region"], options["tls_ca_file_path"]) == ("us-east-1", str(tmp_path / "ca.pem"))
 
 
 def test_default_profile_applies_unless_the_variables_name_credentials(resolve):
