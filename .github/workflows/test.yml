@@ -51,6 +51,8 @@ jobs:
         with:
           distribution: temurin
           java-version: "25"
+      - if: matrix.target == 'test-lowest'
+        uses: mamba-org/setup-micromamba@v3
       - run: make ${{ matrix.target }}
 
   simulate:
@@ -93,7 +95,8 @@ jobs:
       - uses: actions/setup-java@v6
         with:
           distribution: temurin
-          java-version: "25"
+          # Spark supports Java 25 from 4.2 on.
+          java-version: ${{ matrix.spark == '4.2' && '25' || '21' }}
       - run: make .venv/.dev
       - if: matrix.spark != '4.2'
         run: .venv/bin/python -m pip install --no-deps --use-pep517 --target .cache/other-spark 'pyspark==${{ matrix.spark }}.*'

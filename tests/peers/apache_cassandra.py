@@ -11,6 +11,7 @@ from pathlib import Path
 from demo.ports import reserve_ports
 from tests.peers.jars import jars_of_pom
 from tests.peers.java_server import JavaServer
+from tests.peers.older_java import older_java_home
 from tests.peers.probe import NoResponseError
 from tests.peers.toolchain import require_tools
 
@@ -171,7 +172,16 @@ class ApacheCassandra(JavaServer):
         small = ["-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-XX:+PerfDisableSharedMem"]
         named = [f"-D{name}={value}" for name, value in properties.items()]
         main = ["-cp", f"{folder}/conf:{jars}/*", "org.apache.cassandra.service.CassandraDaemon"]
-        return ["java", f"-javaagent:{jamm}", *memory, *small, *opened, *exported, *named, *main]
+        return [
+            str(older_java_home() / "bin" / "java"),
+            f"-javaagent:{jamm}",
+            *memory,
+            *small,
+            *opened,
+            *exported,
+            *named,
+            *main,
+        ]
 
     def _wait(self) -> None:
         """Wait until the node accepts CQL connections.

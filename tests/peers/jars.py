@@ -5,7 +5,7 @@ from pathlib import Path
 
 from tests.peers.toolchain import CACHE, only_one_at_a_time, require_tools, run_tool
 
-_PLUGIN = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1"
+_PLUGIN = "org.apache.maven.plugins:maven-dependency-plugin:3.11.0"
 
 
 def jars_of_pom(name: str, pom: Path, *options: str) -> Path:
