@@ -1,15 +1,10 @@
 # One exactlog broker. See docs/deploy.md.
-ARG BASE=debian:bookworm-slim
-
-# Debian builds its Python with profile-guided optimisation, which makes the broker faster.
-FROM ${BASE} AS python
-RUN apt-get update \
-    && apt-get install --yes --no-install-recommends python3 ca-certificates \
-    && rm -rf /var/lib/apt/lists/*
+# This image's Python is built with profile-guided optimisation, which makes the broker faster.
+ARG BASE=python:3.14-slim
 
 # This stage compiles the request path, and fails if it cannot.
-FROM python AS build
-RUN apt-get update && apt-get install --yes --no-install-recommends python3-venv python3-dev gcc libc6-dev
+FROM ${BASE} AS build
+RUN apt-get update && apt-get install --yes --no-install-recommends gcc libc6-dev
 WORKDIR /source
 COPY requirements/image.txt requirements/
 RUN python3 -m venv /venv && /venv/bin/pip install --require-hashes --no-deps -r requirements/image.txt
@@ -19,7 +14,7 @@ COPY src src
 RUN EXACTLOG_COMPILE_BROKER=1 /venv/bin/pip install --no-deps --no-build-isolation . \
     && /venv/bin/pip uninstall --yes mypy hatchling editables
 
-FROM python
+FROM ${BASE}
 COPY --from=build /venv /venv
 RUN useradd --uid 10001 --user-group --no-create-home --home-dir /data exactlog \
     && install -d -o exactlog -g exactlog /data

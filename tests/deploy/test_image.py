@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shutil
 import signal
 import ssl
@@ -18,14 +19,19 @@ from tests.peers.toolchain import run_tool
 
 pytestmark = [pytest.mark.peer, pytest.mark.timeout(1800)]
 
+PYTHON = re.search(r"ARG BASE=python:([\d.]+)-", (PROJECT / "Dockerfile").read_text())[1]
+
 
 def debian_root():
-    """Return a minimal Debian whose pip trusts the same certificates as this machine."""
-    root = CACHE / "debian-root"
+    """Return a minimal Debian with Python in /usr/local, like the default base. Its pip has our certificates."""
+    root = CACHE / f"debian-root-{PYTHON}"
     with only_one_at_a_time(root.name):
         if not (root / "etc/pip.conf").exists():
             shutil.rmtree(root, ignore_errors=True)
             run_tool(["debootstrap", "--variant=minbase", "bookworm", root])
+            shutil.rmtree(root / "usr/local")
+            place = ["--prefix", root / "usr/local", "--relocate-prefix", "/usr/local", "--always-copy"]
+            run_tool(["micromamba", "create", "--yes", *place, "--channel", "conda-forge", f"python={PYTHON}"])
             shutil.copy(ssl.get_default_verify_paths().cafile, root / "etc/host-certificates.crt")
             (root / "etc/pip.conf").write_text("[global]\ncert = /etc/host-certificates.crt\n")
     return root
@@ -35,7 +41,7 @@ def debian_root():
 def in_container(tmp_path_factory):
     """Return the start of a command that runs a program in a container of the image."""
     with skip_without_peer():
-        require_tools("buildah", "debootstrap")
+        require_tools("buildah", "debootstrap", "micromamba")
         if os.geteuid() != 0:
             raise PeerMissingError("debootstrap needs root")
     store = tmp_path_factory.mktemp("images")
