@@ -177,7 +177,7 @@ class _Protocol(HttpToolsProtocol):
                 timer.cancel()
         super().connection_lost(exc)
 
-    def data_received(self, data: bytes) -> None:
+    def data_received(self, data: bytes | memoryview) -> None:
         # Feed the parser in pieces, so that an oversized head is rejected before the application sees it.
         while data and not self.transport.is_closing():
             room = HEAD_BYTES_MAX - (self._head_bytes or 0)
@@ -192,7 +192,7 @@ class _Protocol(HttpToolsProtocol):
         if self._head_timer is None and (self.cycle is None or self.cycle.response_complete):  # type: ignore[redundant-expr]
             self._head_timer = self.loop.call_later(RECEIVE_TIMEOUT_S, self.transport.abort)
 
-    def _parse(self, data: bytes) -> None:
+    def _parse(self, data: bytes | memoryview) -> None:
         """Feed the parser, and ignore any offer to switch protocols.
 
         Java's HttpClient and `curl --http2` offer HTTP/2 with an Upgrade header. The parser then stops after the head,
@@ -208,7 +208,7 @@ class _Protocol(HttpToolsProtocol):
                 method, version = self.parser.get_method(), self.parser.get_http_version().encode()
                 if method != b"CONNECT":  # the parser treats this method as an upgrade even without the header
                     headers = b"".join(b"%b: %b\r\n" % header for header in self.headers if header[0] != b"upgrade")
-                    data = b"%b %b HTTP/%b\r\n%b\r\n%b" % (method, self.url, version, headers, data[upgrade.args[0] :])
+                    data = b"%b %b HTTP/%b\r\n%b\r\n" % (method, self.url, version, headers) + data[upgrade.args[0] :]
                     self.parser = HttpRequestParser(self)
                     continue
                 self._reject(invalid("CONNECT is not supported"))

@@ -22,13 +22,11 @@ from tests.unit.core.codec.message_strategies import (
     samples,
 )
 
-# kio 0.6.5 lacks the versions that Kafka 4.0 removed and the newest ones of 4.4. The descriptor tests cover those.
+# kio lacks the versions that Kafka 4.0 removed. The descriptor tests cover those.
 UNKNOWN_TO_KIO = {
-    "ApiVersions": {5},
     "CreateAcls": {0},
     "CreateTopics": {0, 1},
     "DeleteAcls": {0},
-    "DeleteGroups": {3},
     "DeleteTopics": {0},
     "DescribeAcls": {0},
     "DescribeConfigs": {0},
@@ -37,7 +35,6 @@ UNKNOWN_TO_KIO = {
     "OffsetCommit": {0, 1},
     "OffsetFetch": {0},
     "OffsetForLeaderEpoch": {0, 1},
-    "TxnOffsetCommit": {6},
     "WriteTxnMarkers": {0},
 }
 UNKNOWN_NAMES = {
