@@ -10,10 +10,12 @@ import pytest
 from confluent_kafka import Consumer, TopicPartition
 
 from demo.served_broker import EXACTLOG, ServedBroker
+from exactlog.client.deletion_forecast import forecast_retention
+from exactlog.client.deletion_report import describe_forecast
 from exactlog.core.text.quantities import setting_in_units
 from exactlog.testing import Broker, Security
 from tests.durability.test_disk_reserve import write
-from tests.http.support import commit_offset
+from tests.http.support import commit_offset, with_client
 from tests.http.test_console_forms import WIDTHS, in_browser
 from tests.http.test_console_lists import text_of
 from tests.http.test_console_schemas import check_screen, press
@@ -139,6 +141,38 @@ def test_shorter_retention_names_the_groups_that_lose_records(broker, http, page
     assert config_of(http, "usage") == {"retention.ms": "864000000"}
     assert page.evaluate("document.documentElement.scrollWidth") <= width
     check_screen(page, tmp_path / "details")
+
+
+@in_browser
+@pytest.mark.parametrize("topic_name", ["shop-timeouts", "shop.exactlog-retry-1"])
+def test_retention_within_a_delay_names_the_processor(broker, http, page, expect, topic_name):
+    processor = shop(broker, handle=fail, retry_delays_s=[1800], retries=0, dead_letter_topic="failed")
+    for name in ("shop-orders", "shop-timeouts") * 2:
+        produce(broker, name)
+    run_once(http, processor, lambda: waiting(http)["shop.exactlog-retry-1"]["unread"] == 2)
+    url = f"/topics/{topic_name}/setting?key=retention.ms"
+
+    forecast = preview(page, url, "30m")
+
+    expect(forecast.locator(".notice")).to_contain_text(
+        "Group shop can lose 2 unread records, because its delay of 30m"
+    )
+    expect(preview(page, url, "31m").locator(".notice")).to_have_text("No group loses an unread record now.")
+
+
+def test_retention_forecast_reports_a_delay_without_records_and_an_unknown_delay_with_records(broker, http):
+    def report(topic):
+        forecast = lambda client: forecast_retention(client, topic, {"retention.ms": "600000"})  # noqa: E731
+        return " ".join(describe_forecast(with_client(broker.bootstrap_servers, forecast)))
+
+    run_once(http, shop(broker), lambda: len(http.get("groups/shop").json["offsets"]) == 2)
+    assert "Group shop can lose new records" in report("shop-timeouts")
+    assert "shop " not in report("shop-orders")
+
+    produce(broker, "shop-timeouts")
+    broker.restart()
+    assert "The effect on group shop is unknown: no worker has reported" in report("shop-timeouts")
+    assert "shop " not in report("shop-orders")
 
 
 @in_browser

@@ -193,10 +193,11 @@ class _Forecaster:
         return starts, starts | {key: by_key[key].end_offsets[kept[key]] for key in overdue}
 
     async def find_losses(self, starts: _Offsets, later_starts: _Offsets) -> None:
-        if not any(later_starts.values()):
+        retention_ms = None if self.forecast.retention is None else self.forecast.retention.ms
+        if retention_ms is None and not any(later_starts.values()):
             return
         async with self.finding("The effect on groups"):
-            found = await find_losses(self._client, starts, later_starts)
+            found = await find_losses(self._client, starts, later_starts, retention_ms=retention_ms)
             self.forecast.losses = found.losses
             self.forecast.unknown += [f"The effect on group {name} is unknown: {why}." for name, why in found.failures]
             if not self._sees_all_groups:

@@ -51,6 +51,12 @@ def describe_loss(loss: GroupLoss) -> str:
     def records(count: int) -> str:
         return f"{'' if loss.is_exact else 'up to '}{count:,} unread record{'' if count == 1 else 's'}"
 
+    if loss.delay_ms is not None:
+        total = loss.count + loss.later_count
+        return (
+            f"Group {loss.group} can lose {records(total) if total else 'new records'}, because its delay "
+            f"of {format_duration(loss.delay_ms)} is not shorter than the retention. Its workers will fail to start."
+        )
     later = f"{records(loss.later_count)} if it does not catch up before their segment is deleted"
     if not loss.count:
         return f"Group {loss.group} loses {later}."

@@ -8,7 +8,7 @@ from msgspec import Struct
 from exactlog.client.groups import GroupListing
 from exactlog.client.ports import EARLIEST, LATEST, Client, IsolationLevel
 from exactlog.concurrency.tasks import all_of
-from exactlog.core.group.limits import is_sink_record
+from exactlog.core.group.limits import is_processor_group, is_sink_record
 from exactlog.core.model.errors import ExactlogError, KafkaError, NotFoundError
 from exactlog.core.model.ids import Offset, TimestampMs, TopicPartition
 
@@ -26,48 +26,73 @@ class GroupLoss(Struct, frozen=True, kw_only=True):
         count: those that are deleted first.
         later_count: those that follow with the rest of their segment, unless the group reads them by then.
         is_exact: whether the counts are of committed records. Otherwise they are of offsets, and so upper bounds.
+        delay_ms: a processor's delay in the topic, if the retention is no longer than that. The group then cannot
+            catch up, so `later_count` has all its remaining records.
     """
 
     group: str
     count: int
     later_count: int
     is_exact: bool
+    delay_ms: int | None = None
 
 
 class Losses(Struct, frozen=True):
-    """The groups that lose records, and the name and error of each listed group whose offsets could not be read."""
+    """The groups that lose records, and the name and reason of each listed group whose loss is unknown."""
 
     losses: Sequence[GroupLoss]
     failures: Sequence[tuple[str, str]]
 
 
-async def find_losses(client: Client, starts: _Offsets, later_starts: _Offsets | None = None) -> Losses:
+class _Progress(Struct, frozen=True):
+    offsets: _Offsets
+    is_processor: bool = False
+
+
+async def find_losses(
+    client: Client, starts: _Offsets, later_starts: _Offsets | None = None, *, retention_ms: int | None = None
+) -> Losses:
     """Find the groups that lose unread records if partitions of one topic get these log starts, and then later ones.
 
     This covers the groups that the user may list, and that have an offset in the topic. In a partition where such a
-    group has no offset, it has read nothing.
+    group has no offset, it has read nothing. With `retention_ms`, it also finds the processors that delay the topic's
+    records for that long.
     """
     oldest = await _list(client, starts, EARLIEST)
-    counter = _Counter(client, await _list(client, starts, LATEST))
+    ends = await _list(client, starts, LATEST)
+    counter = _Counter(client, ends)
     topics = {key.topic for key in starts}
     groups = [each for each in await client.list_groups() if not is_sink_record(each.group_id)]
     losses, failures = [], []
+
+    async def assess(group: GroupListing, progress: _Progress) -> None:
+        positions = {key: max(oldest[key], progress.offsets.get(key, 0)) for key in starts}
+        remaining = {key: max(starts[key], at) for key, at in positions.items()}
+        count, is_exact = await counter.count(positions, starts)
+        delay_ms = None
+        if retention_ms is not None and progress.is_processor:
+            reported = (await client.describe_delays(group.group_id)).topics
+            too_long = (each for each in reported if each.name in topics and each.delay_ms >= max(1, retention_ms))
+            delay_ms = next((each.delay_ms for each in too_long), None)
+            if not reported and (await counter.count(remaining, ends))[0]:
+                failures.append((group.group_id, "no worker has reported whether its unread records wait for a delay"))
+        later_count, is_later_exact = await counter.count(remaining, ends if delay_ms else later_starts or starts)
+        # A share group may have finished jobs after its oldest unfinished one.
+        is_exact = is_exact and is_later_exact and group.group_type != "share"
+        if count or later_count or delay_ms:
+            losses.append(
+                GroupLoss(
+                    group=group.group_id, count=count, later_count=later_count, is_exact=is_exact, delay_ms=delay_ms
+                )
+            )
+
     for first in range(0, len(groups), _GROUPS_PER_ROUND):
         listed = groups[first : first + _GROUPS_PER_ROUND]
-        for group, found in zip(listed, await all_of(_positions(client, each) for each in listed), strict=True):
+        for group, found in zip(listed, await all_of(_progress(client, each) for each in listed), strict=True):
             if isinstance(found, KafkaError):
                 failures.append((group.group_id, str(found)))
-            elif any(key.topic in topics for key in found):
-                positions = {key: max(oldest[key], found.get(key, 0)) for key in starts}
-                count, is_exact = await counter.count(positions, starts)
-                remaining = {key: max(starts[key], at) for key, at in positions.items()}
-                later_count, is_later_exact = await counter.count(remaining, later_starts or starts)
-                # A share group may have finished jobs after its oldest unfinished one.
-                is_exact = is_exact and is_later_exact and group.group_type != "share"
-                if count or later_count:
-                    losses.append(
-                        GroupLoss(group=group.group_id, count=count, later_count=later_count, is_exact=is_exact)
-                    )
+            elif any(key.topic in topics for key in found.offsets):
+                await assess(group, found)
     return Losses(losses, failures)
 
 
@@ -76,14 +101,16 @@ async def _list(client: Client, keys: _Offsets, moment: TimestampMs) -> _Offsets
     return {key: each.offset or 0 for key, each in found.items()}
 
 
-async def _positions(client: Client, group: GroupListing) -> _Offsets | KafkaError:
+async def _progress(client: Client, group: GroupListing) -> _Progress | KafkaError:
     try:
         if group.group_type == "share":
             shares = (await client.describe_group(group.group_id)).share_offsets or {}
-            return {key: each.offset for key, each in shares.items()}
-        return {key: each.offset for key, each in (await client.list_committed_offsets(group.group_id)).items()}
+            return _Progress({key: each.offset for key, each in shares.items()})
+        committed = await client.list_committed_offsets(group.group_id)
+        offsets = {key: each.offset for key, each in committed.items()}
+        return _Progress(offsets, is_processor_group(each.metadata for each in committed.values()))
     except NotFoundError:  # It was deleted after the listing.
-        return {}
+        return _Progress({})
     except KafkaError as error:
         return error
 
