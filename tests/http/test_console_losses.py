@@ -134,6 +134,8 @@ def test_shorter_retention_names_the_groups_that_lose_records(broker, http, page
     page.get_by_label("New value").fill("10d")
     press(page, "Save")
     expect(forecast).to_contain_text("No group loses an unread record")
+    expect(forecast.locator("code")).to_contain_text(["exactlog topic trim usage --to @", "--dry-run", "--archive"])
+    assert page.evaluate("document.documentElement.scrollWidth") <= width
     assert config_of(http, "usage") == {}
 
     press(page, "Save")

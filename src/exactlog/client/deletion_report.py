@@ -39,9 +39,10 @@ def describe_room(forecast: DeletionForecast) -> list[str]:
         to = f"@{format_timestamp(TimestampMs(room.trim.to_ms))}"
         partitions = [word for each in forecast.partitions for word in ("-p", str(each))]
         command = shlex.join(["exactlog", "topic", "trim", topic, "--to", to, *partitions])
-        lines.append(
-            f"A trim that also deletes newer records frees {format_size(room.trim.freed_bytes)} now: {command}"
-        )
+        lines += [
+            f"A trim that also deletes newer records frees {format_size(room.trim.freed_bytes)} now: `{command}`",
+            "That trim deletes unread records too. Add `--dry-run` to see them, or `--archive URL` to keep a copy.",
+        ]
     return lines
 
 

@@ -125,7 +125,8 @@ def test_change_that_frees_nothing_names_a_trim_that_does(clicks, command):
     report = clicks.run(command)
 
     assert f"frees none of the {stored}" in report
-    trim = re.search(rf"frees {stored} now: exactlog topic trim clicks (.*)", report)[1]
+    trim = re.search(rf"frees {stored} now: `exactlog topic trim clicks (.*)`", report)[1]
+    assert "That trim deletes unread records too. Add `--dry-run`" in report
     clicks.run(f"trim {trim} --yes")
     wait_until(lambda: clicks.sizes() == [])
 
@@ -150,7 +151,7 @@ def test_trim_reports_whole_segments_and_unread_records(month, flag, remaining):
     assert (
         f"The trim frees {format_size(sizes[0])} of the {format_size(sum(sizes))} of topic clicks within 1m." in report
     )
-    assert f"frees {format_size(sum(sizes[:2]))} now: exactlog topic trim clicks --to @" in report
+    assert f"frees {format_size(sum(sizes[:2]))} now: `exactlog topic trim clicks --to @" in report
     assert losses(report) == ["Group slow loses 2 unread records."]
     assert month.count() == remaining
 
@@ -159,7 +160,7 @@ def test_trim_of_one_partition_suggests_no_trim_of_the_others(clicks):
     clicks.broker.create_topic("clicks", partitions=2)
     clicks.write(3, 2, partition=1)
 
-    assert clicks.run("trim -p 1 --to 1 --dry-run").endswith(" -p 1\n")
+    assert " -p 1`\n" in clicks.run("trim -p 1 --to 1 --dry-run")
 
 
 def test_markers_are_not_unread_records_and_an_open_transaction_does_not_block_the_report(clicks):
