@@ -178,6 +178,20 @@ def test_retention_forecast_reports_a_delay_without_records_and_an_unknown_delay
 
 
 @in_browser
+def test_rejected_retention_advises_a_unit_that_the_form_takes(broker, page, expect, errors):
+    broker.create_topic("usage")
+
+    preview(page, "/topics/usage/setting?key=retention.ms", "1 year")
+
+    expect(page.locator("#rejection")).to_contain_text("the console also take the units s, m, h and d, such as 365d")
+    page.get_by_label("New value").fill("365d")
+    press(page, "Preview")
+    expect(page.locator("#forecast")).to_contain_text("Preview of 365d")
+    assert all("status of 400" in each for each in errors)
+    errors.clear()
+
+
+@in_browser
 def test_retention_of_a_compacted_topic_says_that_it_has_no_effect(broker, http, page, expect):
     broker.create_topic("prices", config={"cleanup.policy": "compact"})
 

@@ -23,7 +23,7 @@ LONG_MAX: Final = 2**63 - 1
 _TIME_UNITS: Final = {"ms": "milliseconds", "seconds": "seconds", "minutes": "minutes", "hours": "hours"}
 _DURATION_HINT: Final = (
     "Use whole milliseconds, such as 86400000 for a day. "
-    "The units s, m, h and d, such as 365d, work only on the command line."
+    "The command line and the console also take the units s, m, h and d, such as 365d."
 )
 _TYPO_SIMILARITY: Final = 0.8
 _WORD_SIMILARITY: Final = 0.5  # "sm" and "ms" just qualify
