@@ -15,7 +15,7 @@ from exactlog.client.deletion_report import describe_forecast
 from exactlog.core.text.quantities import setting_in_units
 from exactlog.testing import Broker, Security
 from tests.durability.test_disk_reserve import write
-from tests.http.support import commit_offset, with_client
+from tests.http.support import Http, commit_offset, with_client
 from tests.http.test_console_forms import WIDTHS, in_browser
 from tests.http.test_console_lists import text_of
 from tests.http.test_console_schemas import check_screen, press
@@ -228,7 +228,7 @@ def test_user_with_few_rights_changes_a_retention_and_sees_no_hidden_group(brows
 
 
 @in_browser
-def test_retention_frees_a_really_full_file_system(page, expect, tmp_path):
+def test_retention_frees_a_really_full_file_system_and_keeps_unread_records(page, expect, tmp_path):
     disk = tmp_path / "disk"
     disk.mkdir()
     as_root = ["--map-root-user"] if os.geteuid() else []
@@ -240,14 +240,27 @@ def test_retention_frees_a_really_full_file_system(page, expect, tmp_path):
     options += ["--set=file.delete.delay.ms=0"]
     command = [*private, str(EXACTLOG)]
     with ServedBroker(disk / "data", log=tmp_path / "broker.log", options=options, command=command) as served:
-        url = served.ready["http_url"]
+        url, http = served.ready["http_url"], Http(served.ready["http_url"])
+        assert http.post("topics", {"name": "clicks", "config": {"segment.bytes": "2000000"}}).status == 201
         while write(served.address, ["clicks"] * 20, 500_000) != {"KAFKA_STORAGE_ERROR"}:
             pass
+        position = http.get("topics/clicks").json["partitions"][0]["end_offset"] - 10
+        offsets = {"offsets": [{"topic": "clicks", "offset": position}]}
+        assert http.request("PUT", "groups/billing/offsets", offsets).status == 200
 
-        forecast = preview(page, f"{url}/topics/clicks/setting?key=retention.ms", "1ms")
-        expect(forecast).to_contain_text(re.compile(r"The retention frees \d\d\.\d MiB"))
+        page.goto(url)
+        expect(page.locator("#full-disk")).to_contain_text("Producers cannot use the last 16.0 MiB")
+        press(page, "the largest topics", "link")
+        expect(page.locator("tbody th").first).to_have_text("clicks")
+        setting = f"{url}/topics/clicks/setting?key=retention.bytes"
+        expect(preview(page, setting, "1MB")).to_contain_text("Group billing loses")
+        forecast = preview(page, setting, "10MB")
+        expect(forecast).to_contain_text(re.compile(r"The retention frees \d\d\.\d MiB.*No group loses", re.DOTALL))
         press(page, "Save")
 
-        expect(page.locator("#size")).to_contain_text("has no records to delete")
-        wait_until(lambda: write(served.address, ["clicks"] * 20, 500_000) == {"OK"})
+        expect(page.get_by_role("status")).to_have_text("The topic was changed.")
+        wait_until(lambda: write(served.address, ["clicks"], 100) == {"OK"})
+        assert 0 < http.get("topics/clicks").json["partitions"][0]["log_start_offset"] <= position
+        page.goto(url)
+        expect(page.locator("#full-disk")).to_have_count(0)
         page.goto("about:blank")
