@@ -253,7 +253,7 @@ def test_timeout_names_its_retry_whose_record_shows_its_original_and_next_attemp
     check_command_agrees(broker, http)
 
     page.goto("/group?id=shop")
-    expect(page.locator("main")).to_contain_text(f"It waits for a retry in {retries}")
+    expect(page.locator("main")).to_contain_text(f" ago. It waits for a retry in {retries}")
     due = page.locator("tr", has=page.locator("th", has_text=retries)).locator("[data-label='Next due']").inner_text()
     page.goto(f"/topics/{retries}/record?{FIRST}")
     expect(page.locator("#retry")).to_contain_text(f"Its next attempt is due at {due}")
