@@ -17,6 +17,7 @@ from exactlog.core.protocol.messages.offset_fetch import OffsetFetchRequest, Off
 from exactlog.eos import Processor
 from exactlog.eos.processing import delay_report
 from exactlog.eos.processing.admin import TopicAdmin
+from exactlog.http.console.rendering import ROWS
 from exactlog.testing import Broker, Security
 from tests.http.support import Http, commit_offset, transact, with_client
 from tests.http.test_console_forms import FIRST, WIDTHS, in_browser
@@ -240,6 +241,22 @@ def test_list_shows_which_of_three_processors_need_help(broker, http, page, expe
             page.goto("about:blank")
         finally:
             release.set()
+
+
+@in_browser
+def test_sorting_by_state_finds_a_late_group_whose_worker_has_gone(broker, http, page, expect):
+    processor = shop(broker)
+    produce(broker, "shop-timeouts")
+    run_once(http, processor)
+    for number in range(ROWS):
+        commit_offset(broker, f"group-{number}", "shop-orders", 0)
+    broker.clock.advance_ms(36 * MINUTE_MS)
+    page.goto("/groups")
+    expect(page.locator("tbody")).not_to_contain_text("shop-timeouts")
+
+    press(page, "State", "link")
+
+    expect(page.locator("tbody tr").first).to_contain_text(re.compile(r"shop\s+Empty\s+late by 6 min"))
 
 
 @in_browser

@@ -8,6 +8,7 @@ from typing import Final, Literal
 import msgspec
 from starlette.responses import Response
 
+from exactlog.broker.handling.delay_reports import delay_report
 from exactlog.broker.handling.turns import CHEAP_ENTRIES_PER_TURN, in_turns
 from exactlog.core.group.limits import is_lag_report, is_processor_group, is_sink_record, purpose_note
 from exactlog.core.group.load_records import LOAD_PREFIX, loaded_topic
@@ -125,11 +126,27 @@ async def page_of_groups(
     found, loads = await _search(listed, query.search)
     if query.sort.removeprefix("-") in _COUNTED_ORDERS:
         return paginate([*sort_rows(await describe(found), query.sort, _COUNTED_ORDERS), *loads], query.page)
-    found = sort_rows(found, query.sort, {"name": attrgetter("group"), "state": lambda each: each.state or ""})
+    late = await _late_groups(caller, found, topic) if query.sort.removeprefix("-") == "state" else set()
+    found = sort_rows(
+        found,
+        query.sort,
+        {"name": attrgetter("group"), "state": lambda each: (each.group not in late, each.state or "")},
+    )
     page = paginate([*found, *loads], query.page)
     described = await describe([each for each in page.items if isinstance(each, Group)])
     rows: list[GroupDetail | LoadRow] = [*described, *(each for each in page.items if isinstance(each, LoadRow))]
     return ListPage(rows, page.number, page.last, page.total)
+
+
+async def _late_groups(caller: Caller, listed: Sequence[Group], topic: str | None) -> set[str]:
+    """Return the late groups. Only a group with a delay report can be late, so the others are not described."""
+    reported = [
+        each.group
+        async for each in in_turns(listed, CHEAP_ENTRIES_PER_TURN)
+        if delay_report(caller.services, each.group, caller.may_describe).topics
+    ]
+    described = await groups.describe_groups(caller, reported, topic=topic, wait_s=OPENING_WAIT_S)
+    return {each.group for each in described if each.is_late is True}
 
 
 async def _search(listed: Sequence[Group], search: str) -> tuple[list[Group], list[LoadRow]]:
