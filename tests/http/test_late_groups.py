@@ -260,6 +260,42 @@ def test_sorting_by_state_finds_a_late_group_whose_worker_has_gone(broker, http,
 
 
 @in_browser
+def test_pages_say_that_a_delay_without_a_report_is_unknown(broker, http, page, expect):
+    run_once(http, shop(broker), lambda: len(http.get("groups/shop").json["offsets"]) == 2)
+    produce(broker, "shop-timeouts")
+    broker.restart()
+
+    page.goto("/groups")
+    expect(page.locator("tbody tr")).to_contain_text("delay unknown")
+    press(page, "shop", "link")
+
+    expect(page.locator("#unreported")).to_be_visible()
+    expect(page.locator("[data-label=Delay]")).to_have_text(["unknown", "unknown"])
+
+
+@in_browser
+def test_worker_reports_with_the_permissions_of_the_manual_to_a_user_with_few_rights(browser, expect):
+    with Broker(http=True, config=QUICK, security=Security(USERS, acls=True)) as secured:
+        secured.create_topic("secret")
+        secured.produce("timeouts", "tea")
+        with connected(secured) as admin:
+            admin.add_acls(*(acl("alice", "READ", "TOPIC", name) for name in ("secret", "timeouts")))
+            admin.add_acls(acl("alice", "DESCRIBE_CONFIGS", "TOPIC", "timeouts"), acl("alice", "READ", "GROUP", "shop"))
+            admin.add_acls(acl("alice", "WRITE", "TRANSACTIONAL_ID", "shop-one"))
+            admin.add_acls(acl("bob", "DESCRIBE", "GROUP", "shop"), acl("bob", "DESCRIBE", "TOPIC", "timeouts"))
+        options = {"topics": ["secret", "timeouts"], "delays_s": {"timeouts": 1800}, "handle": ignore}
+        processor = Processor(secured.client_config("alice"), group="shop", name="one", **options)
+        credentials = {"username": "bob", "password": USERS["bob"]}
+        with running(processor), browser.new_context(http_credentials=credentials, ignore_https_errors=True) as context:
+            page = context.new_page()
+            wait_until(lambda: page.goto(f"{secured.http_url}/group?id=shop").ok)
+
+            expect(page.locator("[data-label=Delay]")).to_have_text(["30 minutes"])
+            expect(page.locator("[data-label=Records]")).to_have_text(["1"])
+            assert "secret" not in page.content()
+
+
+@in_browser
 def test_timeout_names_its_retry_whose_record_shows_its_original_and_next_attempt(broker, http, page, expect, tmp_path):
     retries = "shop.exactlog-retry-1"
     processor = shop(broker, handle=fail, retry_delays_s=[3600], retries=0, dead_letter_topic="failed")
