@@ -333,6 +333,7 @@ def test_role_without_ddl_rights_works_until_it_could_miss_or_repeat_a_row(shop,
     shop.execute(f"CREATE ROLE {name} LOGIN PASSWORD 'secret'")
     shop.execute("GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA public TO PUBLIC")
     limited = Shop(postgresql.url(name, user=name, password="secret"))
+    limited.outbox.create_tables()
     limited.send("1", id=1)
     limited.drain(broker)
     shop.send("2")

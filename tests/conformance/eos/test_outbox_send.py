@@ -235,6 +235,28 @@ def test_rows_are_numbered_in_the_order_of_their_commits(shop):
     assert stored(shop) == [b"first", b"second", b"third"]
 
 
+@on_postgres
+def test_create_tables_does_not_wait_for_an_open_request(shop):
+    starting = Outbox(f"{shop.url}?options=-clock_timeout%3D100", name="shop")
+    with shop.transaction() as request:
+        shop.outbox.send(request, "orders", "1", id=1)
+
+        starting.create_tables()
+
+    assert stored(shop) == [b"1"]
+
+
+@on_postgres
+@pytest.mark.parametrize("part", ["TABLE exactlog_outbox_ids", "TRIGGER exactlog_outbox_renumber ON exactlog_outbox"])
+def test_create_tables_adds_a_missing_part(shop, part):
+    shop.send("1")
+    shop.execute(f"DROP {part}")
+
+    shop.outbox.create_tables()
+
+    assert shop.outbox.backlog().rows == 1
+
+
 def test_alembic_creates_the_tables_and_then_leaves_them_alone(url):
     outbox = Outbox(url, name="shop")
     with ExitStack() as stack:

@@ -93,12 +93,14 @@ class OutboxTables:
             yield self
 
     def create(self) -> None:
+        """Run no DDL on a complete schema. Even with IF NOT EXISTS, it needs rights and can deadlock with a `send`."""
         with closing(self.db), self.translating(), self.db.transaction(ROWS):
-            self.db.execute_all(schema_statements(self.db.dialect))
+            if not self._is_complete():
+                self.db.execute_all(schema_statements(self.db.dialect))
 
     def check(self) -> None:
         """Raise `StoreAccessError` if a part of the schema is missing, or if row security can hide a row."""
-        if not all(map(self.db.has_table, OUTBOX_TABLES)) or (self.is_postgres and not self.query(_HAS_TRIGGER)):
+        if not self._is_complete():
             raise StoreAccessError(
                 f"{self.db.label} lacks the outbox's tables, or its trigger is missing or disabled",
                 hint="Call outbox.create_tables(), or run the output of `exactlog outbox schema` in a migration.",
@@ -178,6 +180,9 @@ class OutboxTables:
         expired = f"SELECT digest FROM {IDS} WHERE expires_ms < (SELECT {self.now_ms}) LIMIT {_PURGED_IDS_MAX}"
         among = f"= ANY(ARRAY({expired} FOR UPDATE SKIP LOCKED))" if self.is_postgres else f"IN ({expired})"
         return bool(self.db.execute(f"DELETE FROM {IDS} WHERE digest {among}").rowcount < _PURGED_IDS_MAX)
+
+    def _is_complete(self) -> bool:
+        return all(map(self.db.has_table, OUTBOX_TABLES)) and (not self.is_postgres or bool(self.query(_HAS_TRIGGER)))
 
     def _first_rows(self, condition: str, limit: int) -> list[Row]:
         """Find the last row within the limits by the sizes alone, so that no later value is read."""
