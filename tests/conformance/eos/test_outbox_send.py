@@ -236,6 +236,32 @@ def test_rows_are_numbered_in_the_order_of_their_commits(shop):
 
 
 @on_postgres
+def test_send_works_after_its_schema_is_renamed(shop):
+    shop.execute("ALTER SCHEMA public RENAME TO app")
+    renamed = Shop(f"{shop.url}?options=-csearch_path%3Dapp")
+
+    renamed.send("1")
+
+    assert stored(renamed) == [b"1"]
+
+
+@on_postgres
+@pytest.mark.parametrize("has_outbox", [False, True])
+def test_commit_under_another_search_path_keeps_the_order_of_commits(shop, has_outbox):
+    shop.execute("CREATE SCHEMA tenant")
+    tenant = Shop(f"{shop.url}?options=-csearch_path%3Dtenant")
+    if has_outbox:
+        tenant.outbox.create_tables()
+
+    with shop.transaction() as slow:
+        shop.outbox.send(slow, "orders", "second", key="k")
+        shop.send("first")
+        slow.execute("SET LOCAL search_path = tenant")
+
+    assert stored(shop) == [b"first", b"second"]
+
+
+@on_postgres
 def test_create_tables_does_not_wait_for_an_open_request(shop):
     starting = Outbox(f"{shop.url}?options=-clock_timeout%3D100", name="shop")
     with shop.transaction() as request:

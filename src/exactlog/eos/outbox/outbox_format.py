@@ -25,9 +25,10 @@ NOW_MS: Final = {
 
 _RENUMBERING: Final = (
     (
-        f"CREATE OR REPLACE FUNCTION {TRIGGER}() RETURNS trigger LANGUAGE plpgsql "
-        "SET enable_seqscan = off SET search_path FROM CURRENT "
-        f"AS 'BEGIN UPDATE {ROWS} SET number = DEFAULT WHERE ctid = NEW.ctid; RETURN NULL; END'"
+        f"CREATE OR REPLACE FUNCTION {TRIGGER}() RETURNS trigger LANGUAGE plpgsql SET enable_seqscan = off AS 'BEGIN "
+        f"IF to_regclass(''{ROWS}'') = TG_RELID THEN UPDATE {ROWS} SET number = DEFAULT WHERE ctid = NEW.ctid; "
+        "ELSE EXECUTE concat(''UPDATE '', CAST(TG_RELID AS regclass), '' SET number = DEFAULT WHERE ctid = $1'') "
+        "USING NEW.ctid; END IF; RETURN NULL; END'"
     ),
     (
         f"DO 'BEGIN CREATE CONSTRAINT TRIGGER {TRIGGER} AFTER INSERT ON {ROWS} INITIALLY DEFERRED "
@@ -35,7 +36,11 @@ _RENUMBERING: Final = (
     ),
 )
 """Numbers each row again at the commit. A transaction can send before it locks the row that it changes, and then waits
-for a rival with a later number. At its commit it holds all its locks, so the new numbers follow the changes' order."""
+for a rival with a later number. At its commit it holds all its locks, so the new numbers follow the changes' order.
+
+The function names no schema, so that the schema can be renamed. Its first UPDATE has a cached plan. The second is for a
+transaction that has changed its `search_path` since the `send`.
+"""
 
 
 class Mark(msgspec.Struct, frozen=True):
