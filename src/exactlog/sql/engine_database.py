@@ -67,7 +67,7 @@ def engine_database(engine: object) -> Database:
     """Return the database of an engine, without connecting to it. Raises `JournalInputError`."""
     if not isinstance(engine, Engine) or engine.dialect.is_async:
         raise JournalInputError(
-            f"database must be a URL, an Engine or an AsyncEngine, not {type(engine).__name__}", hint=_HINT
+            f"database must be a URL as a string, or an engine, not {type(engine).__name__}", hint=_HINT
         )
     return for_driver(engine, {"psycopg": PostgresEngine, "psycopg2": PostgresEngine, "pysqlite": SqliteEngine})
 

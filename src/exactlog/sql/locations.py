@@ -2,6 +2,7 @@
 
 import inspect
 import logging
+import re
 import sys
 from collections.abc import Callable
 from functools import cache
@@ -42,7 +43,7 @@ def database_at(location: object) -> Database:
     scheme, colon, rest = url.partition(":")
     if not colon:  # The text is not quoted, because it may be a connection string with a password.
         raise StoreUrlError("the database must be a URL, so put sqlite:/// before a file's path", hint=URL_HINT)
-    scheme = scheme.partition("+")[0]  # an engine's URL also names a driver
+    scheme, _, driver = scheme.partition("+")  # an engine's URL also names a driver
     url = f"{scheme}:{rest}"
     if scheme == "sqlite" and ":memory:" not in rest:
         return SqliteDatabase(sqlite_path(url, rest))
@@ -50,7 +51,14 @@ def database_at(location: object) -> Database:
         raise StoreUrlError("the database must be a SQLite file or a PostgreSQL URL", hint=URL_HINT)
     from exactlog.sql.postgres_database import PostgresDatabase  # noqa: PLC0415  optional dependency
 
-    return PostgresDatabase(url)
+    return PostgresDatabase(_with_libpq_options(url) if driver == "asyncpg" else url)
+
+
+def _with_libpq_options(url: str) -> str:
+    """Translate the options of an asyncpg engine's URL, so that an application can pass the same URL to both."""
+    address, _, query = url.partition("?")
+    options = (each for each in query.split("&") if not each.startswith("prepared_statement_cache_size="))
+    return f"{address}?" + "&".join(re.sub(r"^ssl=", "sslmode=", each) for each in options)
 
 
 def is_async_engine(database: object) -> TypeGuard["AsyncEngine"]:

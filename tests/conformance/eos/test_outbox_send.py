@@ -19,6 +19,7 @@ from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session, async_ses
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 from exactlog.eos import ConfigError, Outbox
+from exactlog.errors import ExactlogError
 from tests.conformance.eos import outboxes
 from tests.conformance.eos.outboxes import Shop, on_postgres, on_sqlite
 from tests.support.waiting import wait_until
@@ -233,6 +234,19 @@ def test_rows_are_numbered_in_the_order_of_their_commits(shop):
         shop.send("first")
 
     assert stored(shop) == [b"first", b"second", b"third"]
+
+
+@on_postgres
+async def test_url_of_an_asyncpg_engine_works_with_its_options(shop):
+    url = f"{engine_url(shop.url, 'asyncpg')}?prepared_statement_cache_size=0&ssl="
+    outbox, engine = Outbox(f"{url}disable", name="shop"), create_async_engine(f"{url}disable")
+    async with engine.begin() as db:
+        await outbox.send_async(db, "orders", "1")
+    await engine.dispose()
+
+    assert outbox.backlog().rows == 1
+    with pytest.raises(ExactlogError, match="SSL was required"):
+        Outbox(f"{url}require", name="shop").backlog()
 
 
 @on_postgres
