@@ -42,7 +42,7 @@ def test_restored_database_stops_and_then_sends_only_what_the_log_lacks(shop, br
     shop.drain(broker)
     restored.send("new")  # it gets the number of the lost row
 
-    with pytest.raises(LogChangedError):
+    with pytest.raises(LogChangedError, match="the database was restored"):
         restored.drain(broker)
     assert values(broker) == ["waiting", "lost"]
     restored.drain(broker, accept_loss=True)

@@ -24,16 +24,24 @@ from exactlog.eos.outbox.tables import OutboxTables
 
 _logger = logging.getLogger("exactlog.eos")
 
+_DELETES_ROWS: Final = (
+    "That deletes the rows which the log already has. Records of changes that the database has lost stay in the log, "
+    "and their ids are forgotten, so a repeat of such a change is published again."
+)
+_OLD_BACKUP: Final = (
+    "If the database is a backup from over a week ago, the rows that waited in it can be published a second time."
+)
 _WENT_BACK: Final = (
     "the log has marks that this database has never seen, so the database was restored, or is a copy",
-    "That deletes the rows which the log already has. Records of changes that the database has lost stay in the log.",
+    _DELETES_ROWS,
+)
+_HAS_NO_MARK: Final = (
+    "the log has marks, and this database has none, so the database was restored or recreated, or is another one",
+    f"{_DELETES_ROWS} {_OLD_BACKUP}",
 )
 _UNRELATED: Final = (
     "the log lacks this database's last mark, so it was restored or replaced, or the database is another one",
-    (
-        "That sends the waiting rows, and records that the log has lost stay lost. If the database is a backup from "
-        "over a week ago, the rows that waited in it can be published a second time."
-    ),
+    f"That sends the waiting rows, and records that the log has lost stay lost. {_OLD_BACKUP}",
 )
 
 
@@ -52,7 +60,7 @@ def reconcile(job: RelayJob, tables: OutboxTables, lease: Lease, log: MarkedLog,
                 tables.delete(mark.numbers)
             job.metrics.published.inc(len(mark.numbers))
         return
-    problem, effect = _WENT_BACK if is_linked else _UNRELATED
+    problem, effect = _WENT_BACK if is_linked else _HAS_NO_MARK if state.offset < 0 else _UNRELATED
     if not accepts_loss:
         raise LogChangedError(
             f"the outbox {job.name} in {tables.db.label} does not match the topic {job.mark_topic}: {problem}",
