@@ -3,14 +3,18 @@
 import shutil
 import sqlite3
 from contextlib import closing
+from unittest.mock import Mock
 
 import pytest
 
 from exactlog.core.log.positions import ReadPosition
+from exactlog.eos.processing.earlier_letters import checksum_of
 from exactlog.eos.processing.processor_format import (
     LetterTopic,
+    decode_earlier_letters,
     decode_first_positions,
     decode_letter_topic,
+    encode_earlier_letters,
     encode_first_positions,
     encode_letter_topic,
 )
@@ -55,6 +59,17 @@ def test_row_of_the_dead_letter_topic_keeps_its_layout():
     for other in (row.replace(":1,", ":2,"), "{}"):
         with pytest.raises(DecodeError):
             decode_letter_topic(other)
+
+
+def test_row_of_the_earlier_letters_keeps_its_layout():
+    row = '{"version":1,"records":[["charges",0,42,891568578]]}'
+    letters = {("charges", 0, 42): 891568578}
+
+    assert (decode_earlier_letters(row), encode_earlier_letters(letters)) == (letters, row)
+    assert checksum_of(Mock(key=lambda: b"a", value=lambda: b"bc")) == 891568578
+    for other in (row.replace(":1,", ":2,"), "{}"):
+        with pytest.raises(DecodeError):
+            decode_earlier_letters(other)
 
 
 def test_row_of_the_first_positions_keeps_its_layout():

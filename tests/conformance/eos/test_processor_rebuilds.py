@@ -5,11 +5,11 @@ from confluent_kafka import Consumer
 
 from exactlog.client import TopicPartition
 from exactlog.client.offset_reset import TO_END, TO_START, reset_offsets
-from exactlog.eos import DataLossError, LogChangedError
+from exactlog.eos import DataLossError, LogChangedError, Processor
 from tests.conformance.eos import processors, test_refill
 from tests.conformance.eos.processors import ORDERS, fail_at_two, invoices, processor, wait_for_group
 from tests.conformance.eos.test_processor_retry_steps import FIRST, OTHERS
-from tests.conformance.eos.test_refill import TEN, RestorableBooks, order
+from tests.conformance.eos.test_refill import LETTERS, TEN, RestorableBooks, add_letter, order, redrive
 from tests.conformance.eos.test_refill_of_waiting_records import FlakyBilling
 from tests.http.support import with_client
 from tests.support.waiting import TIMEOUT_S, wait_until
@@ -126,7 +126,7 @@ def test_group_that_starts_again_waits_for_a_member_without_offsets_to_leave(bro
 
 
 @pytest.mark.parametrize("has_retry_positions", [True, False])
-def test_refill_from_the_middle_of_a_rebuild_ignores_old_copies_and_letters(
+def test_refill_from_the_middle_of_a_rebuild_ignores_old_retries_and_skips_old_failures(
     broker, books, rebuilt, has_retry_positions
 ):
     order(broker, *TEN[5:])
@@ -149,8 +149,95 @@ def test_refill_from_the_middle_of_a_rebuild_ignores_old_copies_and_letters(
 
     billing.run(refill=True)
 
-    assert rebuilt.calls == [5, 6, 8, 9, 7]
+    assert rebuilt.calls == [5, 6, 9, 7]
+    with_client(broker.bootstrap_servers, redrive)
+    billing.run()
     assert rebuilt.rows() == TEN
+
+
+@pytest.mark.parametrize("takes_lists", [False, True])
+@pytest.mark.parametrize("is_redriven_first", [True, False])
+def test_rebuild_writes_a_redriven_record_once(broker, books, rebuilt, caplog, *, is_redriven_first, takes_lists):
+    def bill_all(records, transaction):
+        for record in records:
+            rebuilt.bill(record, transaction)
+
+    def run():
+        handler = {"handle_batch": bill_all} if takes_lists else {"handle": rebuilt.bill}
+        options = {"group": "billing", "topics": ["orders"], "database": f"sqlite:///{rebuilt.path}", **LETTERS}
+        Processor(broker.bootstrap_servers, **handler, **options).run(follow=False)
+
+    books.failing = {1, 3}
+    books.run(broker, retries=0, **LETTERS)
+    if is_redriven_first:
+        with_client(broker.bootstrap_servers, redrive)
+    delete_group(broker)
+
+    run()
+    with_client(broker.bootstrap_servers, redrive)
+    run()
+
+    assert rebuilt.rows() == TEN[:5]
+    assert caplog.text.count("skips 2 records that became dead letters") == 1
+    assert "`exactlog group redrive billing --topic failed`" in caplog.text
+
+
+def test_rebuild_that_was_interrupted_still_skips_a_failed_record(broker, books, rebuilt):
+    def interrupt(record, transaction):
+        if record.value() == b"2":
+            raise KeyboardInterrupt
+        rebuilt.bill(record, transaction)
+
+    books.failing = {3}
+    books.run(broker, retries=0, **LETTERS)
+    with_client(broker.bootstrap_servers, redrive)
+    delete_group(broker)
+    with pytest.raises(KeyboardInterrupt):
+        rebuilt.run(broker, interrupt, batch_records_max=1, **LETTERS)
+
+    rebuilt.run(broker, accept_loss=True)  # with this option, no check reads all rows of the group
+
+    assert rebuilt.rows() == TEN[:5]
+
+
+@pytest.mark.parametrize(
+    ("value", "options", "rows"),
+    [
+        (b"5", {}, TEN[:5]),
+        (b"5", {"group": "shipping"}, TEN[:6]),
+        (b"5", {"is_committed": False}, TEN[:6]),
+        (b"from a deleted topic", {}, TEN[:6]),
+    ],
+)
+def test_new_database_lacks_only_a_record_with_a_letter_of_its_group(broker, books, value, options, rows):
+    order(broker, 5)
+    add_letter(broker, 5, value, **options)
+
+    books.run(broker, **LETTERS)
+
+    assert books.rows() == rows
+
+
+def test_rebuild_handles_a_failed_record_of_a_compacted_topic(broker, books, rebuilt):
+    broker.create_topic("prices", config={"cleanup.policy": "compact"})
+    order(broker, 7, topic="prices")
+    books.failing = {7}
+    books.run(broker, topics=["prices"], retries=0, **LETTERS)
+    delete_group(broker)
+
+    rebuilt.run(broker, topics=["prices"], **LETTERS)
+
+    assert rebuilt.rows() == [7]
+
+
+def test_new_group_that_may_not_read_a_shared_dead_letter_topic_warns_and_runs(broker, books, caplog):
+    add_letter(broker, 2, b"2", group="shipping")
+    broker.faults.fail("Fetch", "TOPIC_AUTHORIZATION_FAILED", topic="failed")
+
+    books.run(broker, **LETTERS)
+
+    assert books.rows() == TEN[:5]
+    assert "may not read failed" in caplog.text
 
 
 def empty_retry_topic(broker):

@@ -32,7 +32,7 @@ class RetryOutput(DeadLetterOutput):
 
 
 class SkippedOutput(list[Output]):
-    """The empty output of a record that is redriven or retried for another group."""
+    """The empty output of a record that is for another group, or that has an earlier letter."""
 
 
 class ProcessorTransaction:

@@ -21,6 +21,7 @@ from exactlog.core.model.errors import ConfigError
 from exactlog.core.model.metrics import Histogram
 from exactlog.eos.processing.batch import BATCH_BYTES_MAX, Handled, Output, ProcessorTransaction, SkippedOutput
 from exactlog.eos.processing.crash_point import crash_if_requested
+from exactlog.eos.processing.earlier_letters import has_letter
 from exactlog.eos.processing.event_loops import RunCoroutine
 from exactlog.eos.processing.foreign_retries import foreign_retry_error, is_foreign
 from exactlog.eos.processing.handler_tasks import complete
@@ -146,7 +147,7 @@ class HandlerCaller:
     ) -> CallResults:
         job = self._job
         tracer, needs_commit = self._tracer, self._needs_commit
-        running_calls = job.running_calls
+        running_calls, letters = job.running_calls, job.earlier_letters
         call_id = id(records)
         thread_id = threading.get_ident()
         now = monotonic()
@@ -155,7 +156,8 @@ class HandlerCaller:
         size_bytes = 0
         transaction: ProcessorTransaction | None
         for record in records:
-            if (shown := self._to_show(record, headers) if (headers := headers_of(record)) else record) is None:
+            shown = self._to_show(record, headers) if (headers := headers_of(record)) else record
+            if shown is None or (letters and has_letter(letters, record)):
                 handled.append((record, SkippedOutput()))
                 continue
             if headers and is_foreign(job.options, shown):

@@ -4,6 +4,7 @@ from time import sleep
 from typing import Final
 
 from exactlog.eos.processing.certificates import CertificateWatch
+from exactlog.eos.processing.earlier_letters import EarlierLetters
 from exactlog.eos.processing.list_limits import ListLimits
 from exactlog.eos.processing.metrics import ProcessorMetrics
 from exactlog.eos.processing.options import ProcessorOptions
@@ -18,6 +19,7 @@ class ProcessorJob:
 
     Attributes:
         retry_topics: the group's retry topics in order, as of the run's start. They include those of removed steps.
+        earlier_letters: the records to skip, as of the last read of the database's positions.
         accepts_loss: the run's `accept_loss`.
         may_refill: the run's `refill`.
         discards_output: whether a refill is in progress.
@@ -33,6 +35,7 @@ class ProcessorJob:
         self.metrics = ProcessorMetrics(options.group, self.waits)
         self.list_limits = ListLimits(options.batch_records_max)
         self.retry_topics: list[str] = []
+        self.earlier_letters: EarlierLetters = {}
         self.accepts_loss = False
         self.may_refill = False
         self.discards_output = False

@@ -16,6 +16,7 @@ from time import monotonic
 from exactlog.core.group.retry_format import retry_step_of
 from exactlog.eos.processing.batch import BATCH_BYTES_MAX, Handled, Output
 from exactlog.eos.processing.calls import CallResults, HandlerCaller
+from exactlog.eos.processing.earlier_letters import has_letter
 from exactlog.eos.processing.event_loops import RunCoroutine
 from exactlog.eos.processing.failures import is_outage
 from exactlog.eos.processing.interruptions import OutputRejectedError
@@ -110,9 +111,11 @@ class ListCaller(HandlerCaller):
         if retry_step_of(topic) is not None:  # the originals of its neighbors may be in other partitions
             return records[start : start + 1]
         members = records[start : start + self._job.list_limits.limit(partition)]
+        letters = self._job.earlier_letters
         for count, record in enumerate(members):
             if record.partition() != index or record.topic() != topic:
                 return members[:count]
-            if (headers := headers_of(record)) and self._to_show(record, headers) is None:
+            is_for_others = (headers := headers_of(record)) and self._to_show(record, headers) is None
+            if is_for_others or (letters and has_letter(letters, record)):
                 return members[: max(count, 1)]
         return members

@@ -14,6 +14,7 @@ from exactlog.core.log.positions import ORIGIN_PATTERN, ReadPosition, parse_orig
 from exactlog.core.model.errors import DecodeError
 from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.processing.batch import Output
+from exactlog.eos.processing.earlier_letters import EarlierLetters
 from exactlog.type_preparation import prepared
 
 _VERSION: Final = 1
@@ -150,7 +151,23 @@ def decode_first_positions(text: str) -> dict[PartitionKey, ReadPosition]:
     return {(topic, index): position for topic, index, position in row.positions}
 
 
-def _decode_row[SmallRow: (_LetterRow, _FirstPositionsRow)](
+class _EarlierLettersRow(msgspec.Struct):
+    version: int
+    records: list[tuple[str, int, int, int]]
+
+
+def encode_earlier_letters(letters: EarlierLetters) -> str:
+    row = _EarlierLettersRow(_VERSION, [(*each, letters[each]) for each in sorted(letters)])
+    return msgspec.json.encode(row).decode()
+
+
+def decode_earlier_letters(text: str) -> EarlierLetters:
+    """Decode a row's value. Raises `DecodeError`."""
+    row = _decode_row(text, _EarlierLettersRow, "the list of the processor's earlier dead letters in the database")
+    return {(topic, index, offset): checksum for topic, index, offset, checksum in row.records}
+
+
+def _decode_row[SmallRow: (_LetterRow, _FirstPositionsRow, _EarlierLettersRow)](
     text: str, layout: type[SmallRow], subject: str
 ) -> SmallRow:
     try:

@@ -36,7 +36,7 @@ def prepare_retry_topics(job: ProcessorJob, admin: TopicAdmin) -> None:
     while (later := find_retry_topic(delays, admin, step=len(found) + 1)) is not None:
         found.append(later)
     for topic, configs in (admin.readable_configs(found) if found else {}).items():
-        if _is_compacted(configs):
+        if is_compacted(configs):
             raise ConfigError(
                 f"the retry topic {topic} is compacted, so a retry can delete an earlier one of its key that waits",
                 hint=f"Run `exactlog topic alter {topic} -c cleanup.policy=delete`.",
@@ -66,10 +66,10 @@ def _retention_ms(options: ProcessorOptions, admin: TopicAdmin) -> int | None:
     if found.keys() != inputs:
         return None
     limits = [
-        _UNLIMITED if _is_compacted(each) else int(each.get("retention.ms", _UNLIMITED)) for each in found.values()
+        _UNLIMITED if is_compacted(each) else int(each.get("retention.ms", _UNLIMITED)) for each in found.values()
     ]
     return _UNLIMITED if min(limits) < 0 else min(max(limits) + sum(options.delays.steps_ms), _RETENTION_MS_MAX)
 
 
-def _is_compacted(configs: Mapping[str, str]) -> bool:
+def is_compacted(configs: Mapping[str, str]) -> bool:
     return "compact" in configs.get("cleanup.policy", "")

@@ -30,14 +30,17 @@ from exactlog.core.log.positions import ReadPosition
 from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.processing.batch import Handled, last_records
 from exactlog.eos.processing.clients import POLL_S
+from exactlog.eos.processing.earlier_letters import EarlierLetters
 from exactlog.eos.processing.interruptions import DatabaseOutageError, PositionsChangedError
 from exactlog.eos.processing.job import ProcessorJob
 from exactlog.eos.processing.processor_format import (
     LetterTopic,
     Progress,
+    decode_earlier_letters,
     decode_first_positions,
     decode_letter_topic,
     decode_progress,
+    encode_earlier_letters,
     encode_first_positions,
     encode_letter_topic,
     encode_progress,
@@ -57,6 +60,7 @@ Result = TypeVar("Result")
 _PREFIX: Final = "processor:"  # a projection's name has no colon
 _LETTERS_KEY: Final = "dead-letter-topic"  # a partition's key has a slash
 _FIRST_POSITIONS_KEY: Final = "first-positions"
+_EARLIER_LETTERS_KEY: Final = "earlier-letters"
 _CLEAN_INTERVAL_S: Final = 1.0
 
 
@@ -83,6 +87,7 @@ class SqlProgress:
         self._rows: dict[PartitionKey, str | None] = {}
         self._progress: dict[PartitionKey, Progress] = {}
         self._outdated: set[PartitionKey] = set()  # their rows predate the group's last commit
+        self._earlier_letters_row: str | None = None
         self._clean_at = 0.0
         self._is_cleaning_urgent = False
         self._has_warned = False
@@ -169,6 +174,9 @@ class SqlProgress:
         self.letter_topic = decode_letter_topic(entries[_LETTERS_KEY]) if _LETTERS_KEY in entries else None
         first = entries.get(_FIRST_POSITIONS_KEY)
         self.first_positions = {} if first is None else decode_first_positions(first)
+        if (letters := entries.get(_EARLIER_LETTERS_KEY)) != self._earlier_letters_row:  # it can be long
+            self._job.earlier_letters = {} if letters is None else decode_earlier_letters(letters)
+            self._earlier_letters_row = letters
         rows = [(key.partition("/"), row) for key, row in entries.items()]
         return {(topic, int(index)): decode_progress(row) for (topic, _, index), row in rows if index}
 
@@ -218,13 +226,14 @@ class SqlProgress:
             self.run(write)
             self.letter_topic = topic
 
-    def save_first_positions(self, positions: Mapping[PartitionKey, ReadPosition]) -> bool:
-        """Store `first_positions`. Return False instead if the group has a position, and so does not start again."""
+    def save_start(self, positions: Mapping[PartitionKey, ReadPosition], letters: EarlierLetters) -> bool:
+        """Store `first_positions` and the earlier letters. Return False instead if the group has a position."""
 
         def write() -> bool:
             with self._database.transaction(self._name):
                 if is_new := not any("/" in key for key in self._table.entries()):
                     self._table.put(_FIRST_POSITIONS_KEY, encode_first_positions(positions))
+                    self._table.put(_EARLIER_LETTERS_KEY, encode_earlier_letters(letters))
                 return is_new
 
         self.load([])  # creates the table
