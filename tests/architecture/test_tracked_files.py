@@ -23,6 +23,7 @@ FORBIDDEN = (
     re.compile(rf"(?<![\w./}}~-])/(?:{'|'.join(HOME_FOLDERS)})/"),
     re.compile(r"\b(?:DESIGN|INTERFACES)[.]md\b|\bshared/(?:reference|seeds|design|bench|tools)\b|[.]library\b"),
 )
+CODE_OR_LINK = r"`[^`\n]*`|\[[^\]]+\]\(([^)\s#]+)[^)]*\)"  # `class Entry[T](Base)` is no link
 
 
 def test_no_file_names_a_registry_a_machine_or_a_working_paper() -> None:
@@ -40,8 +41,8 @@ def test_every_relative_link_points_to_an_existing_file() -> None:
     broken = [
         f"{shown(page)}: {target}"
         for page in markdown_pages()
-        for target in re.findall(r"\[[^\]]+\]\(([^)\s#]+)[^)]*\)", page.read_text())
-        if "://" not in target and not target.startswith("mailto:") and not (page.parent / target).exists()
+        for target in re.findall(CODE_OR_LINK, page.read_text())
+        if target and "://" not in target and not target.startswith("mailto:") and not (page.parent / target).exists()
     ]
 
     assert broken == []
