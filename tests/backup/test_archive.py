@@ -2,9 +2,11 @@
 
 import itertools
 import json
+import re
 import shutil
 import subprocess
 import sys
+from unittest.mock import Mock
 
 import pytest
 from confluent_kafka import Producer
@@ -12,6 +14,7 @@ from confluent_kafka import Producer
 from exactlog.backup import archive_table, create_backup, restore_backup, uploader, verify_backup
 from exactlog.backup.directory_store import DirectoryStore
 from exactlog.cli.main import main
+from exactlog.core.group.limits import purpose_label, purpose_note
 from exactlog.core.model.ids import TopicPartition
 from exactlog.errors import BackupConflictError, DamageError, NotFoundError, UnsupportedError
 from exactlog.pipeline import read_arrow
@@ -238,7 +241,7 @@ def test_verify_finds_a_missing_object(broker, archive, tmp_path):
         (tmp_path / "aside").rename(path)
 
 
-def begin_archive(archive, monkeypatch, to):
+def begin_archive(archive, monkeypatch, *arguments):
     """Leave a whole archive whose trim has not happened."""
     create = DirectoryStore.create
 
@@ -249,7 +252,90 @@ def begin_archive(archive, monkeypatch, to):
 
     with monkeypatch.context() as patched:
         patched.setattr(DirectoryStore, "create", create_and_fail)
-        assert isinstance(archive(to), str)
+        assert isinstance(archive(*arguments), str)
+
+
+def test_new_archive_is_rejected_until_a_published_one_has_trimmed_its_records(broker, archive, tmp_path, monkeypatch):
+    fill(broker, numbers(0, 8))
+    begin_archive(archive, monkeypatch, 4)
+
+    assert archive(6, "second", "--dry-run") == archive(6, "second") == "backup-conflict"
+    assert f"--archive {tmp_path / 'first'}" in archive.messages
+    assert not (tmp_path / "second").exists()
+
+    assert (archive(6), archive(6, "second")) == ([4], [6])
+    assert values(tmp_path / "first") + values(tmp_path / "second") + live(broker) == numbers(0, 8)
+
+
+def test_archive_that_another_has_overtaken_is_not_published(broker, archive, tmp_path, monkeypatch):
+    fill(broker, numbers(0, 8))
+    seal = archive_table.ArchiveTable.seal
+
+    def seal_after_another_archive(table):
+        monkeypatch.setattr(archive_table.ArchiveTable, "seal", seal)
+        assert archive(6, "second") == [6]
+        seal(table)
+
+    monkeypatch.setattr(archive_table.ArchiveTable, "seal", seal_after_another_archive)
+
+    assert archive(4) == archive(4) == "backup-conflict"
+    assert f"most recently in {tmp_path / 'second'}" in archive.messages
+    assert values(tmp_path / "second") + live(broker) == numbers(0, 8)
+    with pytest.raises(NotFoundError, match="is not finished"):
+        values(tmp_path / "first")
+
+
+def test_archive_that_fails_during_its_copy_blocks_no_other(broker, archive, monkeypatch):
+    fill(broker, numbers(0, 8))
+    with monkeypatch.context() as patched:
+        patched.setattr(archive_table.ArchiveTable, "seal", Mock(side_effect=OSError("the process ends here")))
+        assert isinstance(archive(4), str)
+
+    assert archive(6, "second") == [6]
+
+
+def test_untrimmed_archive_blocks_no_other_partition(broker, archive, monkeypatch):
+    broker.create_topic("usage", partitions=2)
+    for partition in (0, 1):
+        broker.produce("usage", b"%d" % partition, partition=partition)
+    begin_archive(archive, monkeypatch, "end", "first", "-p", "0")
+
+    assert archive("end", "second", "-p", "1") == [1]
+    assert archive("end", "third") == "backup-conflict"
+
+
+def test_deleted_archive_can_begin_again_in_place_or_by_the_hint(broker, archive, tmp_path, monkeypatch, capsys):
+    fill(broker, numbers(0, 8))
+    begin_archive(archive, monkeypatch, 2)
+    shutil.rmtree(tmp_path / "first")
+    assert archive(4) == [4]
+
+    begin_archive(archive, monkeypatch, 6, "second")
+    shutil.rmtree(tmp_path / "second")
+    assert archive(6, "third") == "backup-conflict"
+    assert command(broker, *re.findall("`exactlog (.*)`", archive.messages)[0].split()) == 0
+    capsys.readouterr()
+    assert archive(6, "third") == [6]
+
+
+def test_archive_that_was_moved_after_its_claim_can_be_finished(broker, archive, tmp_path, monkeypatch):
+    fill(broker, numbers(0, 8))
+    begin_archive(archive, monkeypatch, 4)
+    shutil.rmtree(tmp_path / "first" / "cuts")
+    (tmp_path / "first").rename(tmp_path / "moved")
+
+    assert archive(4, "moved") == [4]
+
+
+def test_group_of_the_claims_is_explained(broker, archive):
+    fill(broker, numbers(0, 2))
+    archive(1)
+
+    [group] = with_client(broker, lambda client: client.list_groups())
+
+    assert purpose_label(group.group_id) == "archive progress"
+    assert "newest archive" in purpose_note(group.group_id)
+    assert purpose_label("exactlog-sink-archive-job") == "sink or load progress"
 
 
 def test_repeat_does_not_trim_a_topic_that_was_created_again(broker, archive, monkeypatch):
@@ -396,16 +482,17 @@ def test_archive_needs_its_permissions_before_it_writes_and_holds_no_credentials
         def login(user):
             return [f"-X{name}={value}" for name, value in archive.broker.client_config(user).items()]
 
-        def allow(operation):
-            words = ["acl", "add", "--principal", "User:ops", "--topic", "usage", "--operation", operation]
+        def allow(operation, *resource):
+            words = ["acl", "add", "--principal", "User:ops", *resource, "--operation", operation]
             assert (
                 subprocess.run([sys.executable, "-m", "exactlog", *words, *login("admin")], check=False).returncode == 0
             )
 
-        for operation in ("read", "describe-configs", "delete"):
+        on_topic = [(operation, "--topic", "usage") for operation in ("read", "describe-configs", "delete")]
+        for permission in (*on_topic[:2], ("read", "--group", "exactlog-sink-archive-", "--prefixed"), on_topic[2]):
             assert isinstance(archive("end", "first", *login("ops")), str)
             assert not (tmp_path / "first").exists()
-            allow(operation)
+            allow(*permission)
 
         assert archive("end", "first", *login("ops")) == [1]
     assert values(tmp_path / "first") == [b"0"]

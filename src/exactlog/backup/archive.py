@@ -4,11 +4,11 @@ The records come from fetches, so the broker needs neither a backup nor room on 
 
 The invariant is that a record is trimmed only after its copy has been read back. The steps are:
 
-1. Claim the location with a label that holds the plan. A repeated command follows that plan and not its own, because
+1. Take the location with a label that holds the plan. A repeated command follows that plan and not its own, because
    `@-90d` means a later time on each run.
 2. Upload the objects, and read them all back. Their names and bytes follow from the plan, so a repeated command, or a
    second one at the same time, keeps those that exist. Nothing ever deletes an object.
-3. Create the manifest, and trim to exactly its offsets.
+3. Claim the range in the broker, create the manifest, and trim to exactly its offsets.
 
 Readers see the archive from step 3 on. So a command that fails earlier leaves no second copy that they could count.
 """
@@ -18,6 +18,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import TypeAlias
 
+from exactlog.backup.archive_claim import claim_range, require_unclaimed
 from exactlog.backup.archive_plan import NEW_LOCATION, check_log, new_plan, read_plan
 from exactlog.backup.archive_table import ArchiveTable
 from exactlog.backup.errors import BackupConflictError
@@ -73,7 +74,7 @@ class TopicArchiver:
 
         Raises:
             UnsupportedError: such a topic cannot be archived.
-            BackupConflictError: the location cannot take this range.
+            BackupConflictError: the location cannot take this range, or another archive has some of its records.
             LogChangedError: it holds an archive of another topic with this name.
         """
         url = self._store.url
@@ -81,12 +82,14 @@ class TopicArchiver:
         has_records = any(each.start_offset < each.end_offset for each in wanted.ranges)
         begun = await _blocking(partial(read_plan, self._store))
         if begun is None:
+            await require_unclaimed(self._client, wanted, url)
             return wanted if has_records else None
         if begun.topic != topic:
             raise BackupConflictError(f"{url} holds an archive of topic {begun.topic}", hint=NEW_LOCATION)
         histories = await check_log(self._client, begun, url)
-        is_trimmed = all(histories[name].start_offset >= end for name, end in begun.ends.items())
-        if is_trimmed and await self._published() is not None:
+        if await self._published() is None:
+            await require_unclaimed(self._client, begun, url)
+        elif all(histories[name].start_offset >= end for name, end in begun.ends.items()):
             if has_records:
                 raise BackupConflictError(
                     f"the archive at {url} is finished, and cannot take more records", hint=NEW_LOCATION
@@ -105,17 +108,19 @@ class TopicArchiver:
         """
         await confirm()
         await self._client.delete_records(dict.fromkeys(plan.ends, Offset(0)))  # which only checks the permission
-        await _blocking(partial(self._claim, plan))
+        await _blocking(partial(self._write_label, plan))
         published = await self._published()
         manifest = published or await self._copy(plan, partial(progress, "offsets"))
         records = await self._verify(manifest, progress)
         await confirm()
         await check_log(self._client, plan, self._store.url)
-        if published is None and (stored := await _blocking(partial(self._publish, manifest))) != manifest:
-            await self._verify(stored, progress)  # Another run of this command was faster.
+        if published is None:
+            await claim_range(self._client, plan, self._store.url)
+            if (stored := await _blocking(partial(self._publish, manifest))) != manifest:
+                await self._verify(stored, progress)  # Another run of this command was faster.
         return await self._client.delete_records(plan.ends), records
 
-    def _claim(self, plan: ArchivePlan) -> None:
+    def _write_label(self, plan: ArchivePlan) -> None:
         self._store.create(LABEL_NAME, encode_archive_label(plan))
         if read_plan(self._store) != plan:
             raise BackupConflictError(

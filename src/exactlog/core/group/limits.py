@@ -1,5 +1,6 @@
 """The limits that a group coordinator enforces."""
 
+import re
 from collections.abc import Iterable
 from typing import Final
 
@@ -7,6 +8,8 @@ from msgspec import Struct
 
 SINK_PREFIX: Final = "exactlog-sink-"
 """The prefix of the groups whose offsets record what a Spark sink or a load has written. Those never expire."""
+ARCHIVE_PREFIX: Final = f"{SINK_PREFIX}archive-"
+"""Before a topic's id, it names the group whose offsets record where the topic's newest archive ends."""
 REDRIVE_SUFFIX: Final = ".exactlog-redrive"
 """After a share group's id, it names the group whose offsets record the redriven dead letters. Those never expire."""
 READER_PREFIX: Final = "exactlog-reader-"
@@ -22,6 +25,11 @@ _READER_NOTE: Final = (
     "This group shows the lag of a Spark stream or an export, and has no members even while that runs. Resetting or "
     "deleting it does not move the reader, whose progress is in its checkpoint or table."
 )
+_ARCHIVE_NOTE: Final = (
+    "This group is not a consumer and has no lag. It records where a topic's newest archive ends. If you delete it "
+    "before that archive's trim, the next archive has the same records."
+)
+_ARCHIVE_CLAIM: Final = re.compile(f"{ARCHIVE_PREFIX}[0-9a-f-]{{36}}")
 
 
 def purpose_note(group_id: str) -> str | None:
@@ -30,6 +38,8 @@ def purpose_note(group_id: str) -> str | None:
         return _READER_NOTE
     if group_id.endswith(REDRIVE_SUFFIX):
         return "This group records which dead letters were redriven. Without it, the next redrive resends all of them."
+    if _ARCHIVE_CLAIM.fullmatch(group_id):
+        return _ARCHIVE_NOTE
     return SINK_RECORD_NOTE if is_sink_record(group_id) else None
 
 
@@ -39,6 +49,8 @@ def purpose_label(group_id: str) -> str | None:
         return "lag report"
     if group_id.endswith(REDRIVE_SUFFIX):
         return "redrive progress"
+    if _ARCHIVE_CLAIM.fullmatch(group_id):
+        return "archive progress"
     return "sink or load progress" if is_sink_record(group_id) else None
 
 
