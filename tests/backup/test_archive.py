@@ -378,7 +378,17 @@ def test_records_that_a_group_has_not_read_need_accept_loss(broker, archive, tmp
     assert not (tmp_path / "first").exists()
     assert archive(3) == [3]
     assert archive(5, "second", "--accept-loss") == [5]
-    assert "exactlog topic trim" not in archive.messages
+
+
+def test_archive_that_frees_nothing_suggests_one_that_frees_the_segment_and_loses_no_record(broker, archive, tmp_path):
+    fill(broker, numbers(0, 8))
+    archive(2)
+    assert "frees none" in archive.messages
+    [suggested] = re.findall("`exactlog (topic trim .*)`", archive.messages)
+
+    assert command(broker, *suggested.replace("NEW_URL", str(tmp_path / "second")).split(), "--yes") == 0
+
+    assert (values(tmp_path / "first") + values(tmp_path / "second"), live(broker)) == (numbers(0, 8), [])
 
 
 def test_group_that_is_rewound_during_the_copy_stops_the_trim(broker, archive, monkeypatch):
@@ -396,6 +406,7 @@ def test_dry_run_writes_and_trims_nothing(broker, archive, tmp_path):
 
     assert archive(5, "first", "--dry-run") == [5]
 
+    assert f"Would archive up to 5 record(s) in {tmp_path / 'first'}." in archive.messages
     assert (live(broker), (tmp_path / "first").exists()) == (numbers(0, 8), False)
 
 

@@ -11,13 +11,13 @@ from exactlog.core.model.time_units import format_duration
 from exactlog.core.text.quantities import format_size
 
 
-def describe_forecast(forecast: DeletionForecast) -> list[str]:
+def describe_forecast(forecast: DeletionForecast, *, archives: bool = False) -> list[str]:
     """Return the whole report: disk space, the groups that lose records, and the unknown facts."""
-    return [*describe_room(forecast), *map(describe_loss, forecast.losses), *forecast.unknown]
+    return [*describe_room(forecast, archives=archives), *map(describe_loss, forecast.losses), *forecast.unknown]
 
 
-def describe_room(forecast: DeletionForecast) -> list[str]:
-    """Say how much disk space comes back and when, and which trim frees more."""
+def describe_room(forecast: DeletionForecast, *, archives: bool = False) -> list[str]:
+    """Say how much disk space comes back and when, and which trim frees more. With `archives`, that trim does too."""
     topic, room = forecast.topic, forecast.room
     if forecast.is_only_compacted:
         return [f"A retention has no effect on topic {topic}, because its cleanup.policy does not include delete."]
@@ -38,11 +38,14 @@ def describe_room(forecast: DeletionForecast) -> list[str]:
     if room.trim is not None:
         to = f"@{format_timestamp(TimestampMs(room.trim.to_ms))}"
         partitions = [word for each in forecast.partitions for word in ("-p", str(each))]
-        command = shlex.join(["exactlog", "topic", "trim", topic, "--to", to, *partitions])
-        lines += [
-            f"A trim that also deletes newer records frees {format_size(room.trim.freed_bytes)} now: `{command}`",
-            "That trim deletes unread records too. Add `--dry-run` to see them, or `--archive URL` to keep a copy.",
-        ]
+        verb, flags = ("archives", ["--archive", "NEW_URL"]) if archives else ("deletes", [])
+        command = shlex.join(["exactlog", "topic", "trim", topic, "--to", to, *partitions, *flags])
+        freed = format_size(room.trim.freed_bytes)
+        lines.append(f"A trim that also {verb} newer records frees {freed} now: `{command}`")
+        if not archives:
+            lines.append(
+                "That trim deletes unread records too. Add `--dry-run` to see them, or `--archive URL` to keep a copy."
+            )
     return lines
 
 

@@ -40,16 +40,16 @@ async def archive_records(
             )
 
     forecast = await forecast_trim(client, topic, plan.ends)
-    if forecast.room is not None:
-        forecast.room.trim = None  # That command would delete records without an archive.
     starts: Offsets = plan.ends
     if dry_run:
         await require_read()
+        offsets = sum(each.end_offset - each.start_offset for each in plan.ranges)
+        settings.say(f"Would archive up to {offsets:,} record(s) in {store.url}.")
     else:
         with step_progress(settings) as progress:
             starts, count = await archiver.move(plan, confirm=require_read, progress=progress)
         settings.say(f"Archived and verified {count:,} record(s) in {store.url}.")
-    for line in describe_forecast(forecast):
+    for line in describe_forecast(forecast, archives=True):
         settings.say(line)
     return starts
 
