@@ -66,13 +66,13 @@ def test_broker_below_its_reserve_starts_and_rejects_only_producers(tmp_path):
         assert main(["topic", "delete", "orders", "--yes", "-b", broker.bootstrap_servers]) == 0
 
 
-def test_error_of_a_full_disk_names_retention(tmp_path, capsys):
+def test_error_of_a_full_disk_names_retention_and_archives(tmp_path, capsys):
     with Broker(tmp_path, config={"disk.reserve.bytes": 2**60}) as broker, RawClient(broker.port) as raw:
         topic = raw.create_topic()
 
         assert "retention.ms" in raw.produce(topic, batch_of(b"a")).error_message
         assert main(["produce", topic.name, "a", "--timeout", "300ms", "-b", broker.bootstrap_servers]) != 0
-        assert "retention" in capsys.readouterr().err
+        assert re.search("retention.*topic trim --archive", capsys.readouterr().err)
 
 
 @pytest.mark.parametrize(

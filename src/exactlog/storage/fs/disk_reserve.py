@@ -24,7 +24,8 @@ _NEVER: Final = 2**60
 
 FULL_DISK_HINT: Final = (
     "A topic keeps its records until you set a retention (retention.ms or retention.bytes). Set one, delete topics or "
-    "records, or enlarge the disk. See 'Full disk' in docs/operations.md."
+    "records, or enlarge the disk. To keep old records, move them elsewhere with `exactlog topic trim --archive`. See "
+    "'Full disk' in docs/operations.md."
 )
 BURST_REASON: Final = "The disk is nearly full, and the writes in progress need its free space. Retry the batch."
 
