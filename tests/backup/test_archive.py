@@ -16,7 +16,7 @@ from exactlog.backup.directory_store import DirectoryStore
 from exactlog.cli.main import main
 from exactlog.core.group.limits import purpose_label, purpose_note
 from exactlog.core.model.ids import TopicPartition
-from exactlog.errors import BackupConflictError, DamageError, NotFoundError, UnsupportedError
+from exactlog.errors import BackupConflictError, DamageError, DataLossError, NotFoundError, UnsupportedError
 from exactlog.pipeline import read_arrow
 from exactlog.testing import Broker, Security
 from tests.backup.support import contents, delete_topic, producer_of
@@ -134,6 +134,19 @@ def test_archive_applies_the_outcome_of_a_transaction_that_spans_its_end(broker,
 
     assert (values(tmp_path / "first"), live(broker)) == (([], []) if is_aborted else ([b"early"], [b"late"]))
     assert verify_backup(tmp_path / "first").records == (0 if is_aborted else 1)
+
+
+def test_range_of_times_over_archived_records_fails_on_the_topic_and_points_to_the_archive(broker, archive, tmp_path):
+    fill(broker, numbers(0, 8))
+    archive(4)
+    topic, since = {"bootstrap": broker.bootstrap_servers, "topics": ["usage"]}, (86_400 + 2) * 1000
+
+    with pytest.raises(DataLossError) as caught:
+        rows(**topic, since=since)
+
+    assert "archive" in caught.value.hint
+    rest = [row["value"] for row in rows(**topic, since=since, fail_on_data_loss=False)]
+    assert values(tmp_path / "first", since=since) + rest == numbers(2, 8)
 
 
 def test_archive_ends_before_an_open_transaction(broker, archive, tmp_path):

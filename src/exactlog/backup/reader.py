@@ -144,7 +144,7 @@ class BackupReader:
             if (plan := decode_archive_label(self.store.read_confirmed(LABEL_NAME) or b"")) is not None:
                 raise NotFoundError(
                     f"the archive at {self.store.url} is not finished",
-                    hint=f"Its records were not trimmed from topic {plan.topic}. Repeat the command that began it.",
+                    hint=f"The command that began it trimmed nothing from topic {plan.topic}. Repeat that command.",
                 )
             raise NotFoundError(
                 f"the backup at {self.store.url} has no complete cut",
