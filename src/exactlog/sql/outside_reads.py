@@ -18,11 +18,22 @@ LONE_CALLS: Final = 1_000
 REPEAT_REASON: Final = "a call has read through another connection"
 
 
-class StaleReadError(Exception):
-    """Interrupts a stale call. It is not a failure of the call's input."""
+class StaleReadError(BaseException):
+    """Interrupts a stale call. It is not a failure of the call's input.
+
+    It is not an `Exception`, because a handler would take that for a failed read, and might cache its fallback.
+    """
 
     def __init__(self) -> None:
         super().__init__("this read would miss uncommitted rows, so the handler is called again after their commit")
+
+
+def is_interruption(error: BaseException) -> bool:
+    """Return whether an error is a `StaleReadError`, or a group in which all other errors are ordinary exceptions."""
+    if isinstance(error, BaseExceptionGroup):
+        stale, others = error.split(StaleReadError)
+        return stale is not None and isinstance(others, Exception | None)
+    return isinstance(error, StaleReadError)
 
 
 class OutsideReads:

@@ -1,7 +1,9 @@
 """A handler that reads through another connection of its engine sees the rows of all earlier inputs."""
 
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from contextvars import copy_context
 from functools import cache
 
 import pytest
@@ -35,7 +37,7 @@ def let_through(read, _db):
 
 
 def catch(read, _db):
-    with suppress(Exception):
+    with suppress(BaseException):
         return read()
     return -1
 
@@ -43,8 +45,16 @@ def catch(read, _db):
 def wrap(read, _db):
     try:
         return read()
-    except Exception as error:
+    except BaseException as error:
         raise ValueError("no count") from error
+
+
+def group(read, _db):
+    """Wrap the error as a `TaskGroup` does."""
+    try:
+        return read()
+    except BaseException as error:  # noqa: BLE001
+        raise BaseExceptionGroup("tasks failed", [error, ValueError("no count")]) from None
 
 
 def in_session(read, db):
@@ -55,7 +65,7 @@ def in_session(read, db):
 
 @on(ENGINES)
 @pytest.mark.sample(8)
-@pytest.mark.parametrize("habit", [let_through, catch, wrap, in_session])
+@pytest.mark.parametrize("habit", [let_through, catch, wrap, group, in_session])
 def test_rare_reads_see_all_earlier_rows_and_repeat_at_most_one_batch(service, habit):
     def handle(number, db):
         calls[number] += 1
@@ -97,6 +107,41 @@ def test_cache_of_a_handler_never_gets_a_stale_result(service):
     service.send(NUMBERS)
     service.run(handle, engine)
     assert service.query("SELECT cents FROM total ORDER BY cents") == [0, 6, 13]
+
+
+@on(ENGINES)
+@pytest.mark.sample(4)
+def test_cache_of_a_handler_never_gets_its_fallback_for_a_failed_read(service):
+    def handle(number, db):
+        insert(number, db)
+        if number == 6:
+            if not cached:
+                try:
+                    cached.append(committed_count(db.engine))
+                except Exception:  # noqa: BLE001
+                    cached.append(-1)
+            execute(db, f"INSERT INTO total VALUES ({cached[0]})")
+
+    cached = []
+    service.send(NUMBERS)
+    service.run(handle)
+    assert service.query("SELECT cents FROM total ORDER BY cents") == [0, 6]
+
+
+@on(["sqlite-engine"])
+def test_interruption_that_a_handler_keeps_and_raises_again_fails_only_its_input(service):
+    def handle(number, db):
+        execute(db, "UPDATE total SET cents = cents + 1")
+        if number == 6:
+            if not lookups:
+                lookups.append(threads.submit(copy_context().run, committed_count, db.engine))
+            lookups[0].result()
+
+    lookups = []
+    threads = service.enter_context(ThreadPoolExecutor(1))
+    service.send(NUMBERS)
+    service.run(handle)
+    assert service.query("SELECT cents FROM total") == [len(NUMBERS) - 1]
 
 
 @on(["sqlite-engine"])

@@ -27,6 +27,7 @@ from exactlog.eos.processing.foreign_retries import foreign_retry_error, is_fore
 from exactlog.eos.processing.handler_tasks import complete
 from exactlog.eos.processing.job import ProcessorJob
 from exactlog.eos.processing.records import Record, contents_of, count_records, headers_of, restore
+from exactlog.sql.outside_reads import is_interruption
 
 if TYPE_CHECKING:
     from exactlog.eos.processing.tracing import CallSpan, CallTracer
@@ -186,7 +187,9 @@ class HandlerCaller:
                 if after_each is not None:
                     del running_calls[call_id]  # a wait for the broker or the database is an outage
                     after_each(outputs)
-            except (Exception, CancelledError) as error:  # noqa: BLE001  the user's code
+            except BaseException as error:  # the user's code
+                if not (isinstance(error, Exception | CancelledError) or is_interruption(error)):
+                    raise
                 if transaction is not None:
                     transaction._late_sends = []  # nothing is lost, because this call's output is discarded
                 self._note_failure(error, now, span)

@@ -37,7 +37,7 @@ from exactlog.sql.database import Database
 from exactlog.sql.errors import LockTimeoutError, SerializationError, SharedCommitError
 from exactlog.sql.failures import REPEATS_MAX, blaming_handler, check_in_transaction, translating_errors
 from exactlog.sql.isolation import in_original_scope
-from exactlog.sql.outside_reads import REPEAT_REASON, StaleReadError
+from exactlog.sql.outside_reads import REPEAT_REASON, StaleReadError, is_interruption
 from exactlog.sql.position_schemas import PositionSchemas
 from exactlog.sql.state_table import MARKER_PREFIX, TABLE, StateTable
 from exactlog.sql.temporary_tables import TemporaryTables
@@ -46,6 +46,9 @@ _log = logging.getLogger(__name__)
 
 Result = TypeVar("Result")
 
+_KEPT_INTERRUPTION: Final = (
+    "the handler raised the error of an earlier, interrupted read again; do not cache a failed task or future"
+)
 _SAVEPOINT: Final = "SAVEPOINT exactlog_event"
 
 
@@ -309,11 +312,13 @@ class SqlTarget:
                 try:
                     self._finish(handler(event, connection))
                     reads.end_call()
-                except Exception as error:
-                    if not reads.is_call_stale:
-                        raise
-                    self._undo_stale_call(has_savepoint=has_savepoint)
-                    raise StaleReadError from error
+                except BaseException as error:
+                    if reads.is_call_stale and (isinstance(error, Exception) or is_interruption(error)):
+                        self._undo_stale_call(has_savepoint=has_savepoint)
+                        raise StaleReadError from error
+                    if is_interruption(error):  # the caller would commit this call's rows, and then repeat it
+                        raise RuntimeError(_KEPT_INTERRUPTION) from error
+                    raise
                 return is_alone or reads.needs_lone_commits or self._tables.needs_commit()
 
             reads.begin()
