@@ -22,7 +22,7 @@ _WRITES_ELSEWHERE: Final = (
     f"{_REMEDY}"
 )
 _READS_ELSEWHERE: Final = (
-    "a handler reads through another connection of the engine, so each of its next calls commits alone, which is slow; "
+    "a handler reads through another connection of the engine, so its calls may each commit alone, which is slow; "
     f"to be fast again, {_REMEDY}, or use a second engine for tables that the handler never writes"
 )
 

@@ -6,6 +6,8 @@ such a read.
 
 So after a read, each call commits alone, until `LONE_CALLS` calls in a row have made none. A read that follows
 uncommitted calls makes its own call *stale*. The worker undoes that call, commits the earlier ones, and repeats it.
+One repeated call costs far less than that many commits, so a read after `LONE_CALLS` calls without one is taken as
+rare, and the calls after it share a commit again.
 
 The stale read raises an error instead of running, because the handler might keep its result in a cache. But an error
 that leaves an open `Session` rolls back the whole transaction, so that the batch is repeated. A run risks that only
@@ -48,7 +50,9 @@ class OutsideReads:
         self._has_uncommitted_calls = False
         self._has_read = False
         self._has_raised = False
+        self._has_call_read = False
         self._lone_calls = 0
+        self._calls_without_read = 0
 
     @property
     def needs_lone_commits(self) -> bool:
@@ -61,11 +65,11 @@ class OutsideReads:
 
     def begin(self) -> None:
         """Call this before the first call of a transaction."""
-        self.is_call_stale = self._has_uncommitted_calls = False
+        self.is_call_stale = self._has_uncommitted_calls = self._has_call_read = False
 
     def note_read(self, *, has_open_session: bool) -> None:
         """Raise `StaleReadError` at most once in a call, so that a handler's own loop of retries ends."""
-        self._has_read = True
+        self._has_read = self._has_call_read = True
         self._lone_calls = LONE_CALLS + 1  # with the running one
         if self._has_uncommitted_calls and not self.is_call_stale:
             self.is_call_stale = True
@@ -78,4 +82,7 @@ class OutsideReads:
         if self.is_call_stale:
             raise StaleReadError
         self._has_uncommitted_calls = True
-        self._lone_calls -= 1
+        is_rare_read = self._has_call_read and self._calls_without_read >= LONE_CALLS
+        self._lone_calls = 0 if is_rare_read else self._lone_calls - 1
+        self._calls_without_read = 0 if self._has_call_read else self._calls_without_read + 1
+        self._has_call_read = False

@@ -158,6 +158,21 @@ def test_calls_share_a_commit_again_after_enough_calls_without_a_read(service):
     assert counts == [0, 1, 2, 3, 4, 4, 4]
 
 
+@on(["sqlite-engine"])
+def test_rare_read_starts_no_lone_commits_until_another_follows_soon(service):
+    def handle(number, db):
+        if number in {5, 8}:
+            reads[number] = committed_count(db.engine)
+        counts[number] = committed_count(service.engine)
+        insert(number, db)
+
+    reads, counts = {}, {}
+    service.send(range(14))
+    service.run(handle)
+    assert reads == {5: 5, 8: 8}
+    assert [counts[number] for number in range(5, 14)] == [5, 6, 6, 8, 9, 10, 11, 12, 12]
+
+
 @pytest.fixture
 def engine(broker, tmp_path):
     """Return an engine with the table `seen`. A topic with the folder's name has the numbers."""
