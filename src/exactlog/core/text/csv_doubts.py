@@ -14,10 +14,14 @@ FIGURE: Final = re.compile(r" *[-+(]?[$€£]?\.?[0-9][-+0-9.,:/' TZeE]*[%)$€�
 MISSING: Final = re.compile(r"\s*(|[-.?*]+|#?n/?a|nan|null|none|\\n|-?inf)\s*", re.IGNORECASE)
 FORCE_SKIP: Final = "--doubtful-rows force-skip"
 
-_TOTAL: Final = re.compile(r"\s*(grand |sub)?totals?:?\s*", re.IGNORECASE)
+_TOTAL: Final = re.compile(r"\s*((grand |sub)?totals?|(zwischen|gesamt)?summe|gesamt(ergebnis)?):?\s*", re.IGNORECASE)
+_STATISTIC: Final = re.compile(r"\s*(sum|average|avg|mean|median|count|min(imum)?|max(imum)?):?\s*", re.IGNORECASE)
+"""These words are also names and units, so they label a total only with other evidence."""
 _NOTE: Final = re.compile(r"\s*(note|source)s?:", re.IGNORECASE)
 KEYWORD: Final = re.compile(f"{_TOTAL.pattern}$|{_NOTE.pattern}", re.IGNORECASE)
 _PHRASE: Final = re.compile(r"[^\W\d_]\S?\s+\S")
+_AROUND_AMOUNT: Final = " \xa0$€£"
+"""A spreadsheet's currency format adds these, as in `$ 1,200.00` or `12,50 €`."""
 _DIGIT: Final = re.compile(r"[0-9]")
 _NEAR_FIGURE: Final = re.compile(r"\s*(?!1/[^\W\d])[^\w\s]*[0-9]\S*\s*")
 """A value such as `12a` or `<0.5`, but not the unit `1/s`."""
@@ -35,10 +39,12 @@ class FigureColumns:
 
     Attributes:
         watched: the columns that have had no text.
+        has_empty_first: whether the first cell of a row has been empty.
     """
 
     def __init__(self, columns: Iterable[int], rows: Iterable[Sequence[str]] = ()) -> None:
         self.watched = set(columns)
+        self.has_empty_first = False
         self._with_figures: set[int] = set()
         self._with_gaps: set[int] = set()
         for cells in rows:
@@ -46,6 +52,10 @@ class FigureColumns:
 
     def __contains__(self, column: int) -> bool:
         return column in self.watched and column in self._with_figures
+
+    @property
+    def has_rows(self) -> bool:
+        return bool(self._with_figures or self._with_gaps)
 
     def repeats(self, cells: Sequence[str]) -> bool:
         """Return whether a row has a figure in each watched column, as an earlier one had. It needs no `observe`."""
@@ -55,6 +65,7 @@ class FigureColumns:
         return True
 
     def observe(self, cells: Sequence[str]) -> None:
+        self.has_empty_first |= not cells[0].strip()
         for column in tuple(self.watched):
             cell = cells[column] if column < len(cells) else ""
             if FIGURE.fullmatch(cell):
@@ -84,23 +95,54 @@ def is_blank(cells: Sequence[str]) -> bool:
     return not "".join(cells).strip()
 
 
-def labelled_doubt(cells: Sequence[str], figures: FigureColumns, *, is_set_apart: bool) -> Doubt | None:
+def has_keyword(cells: Sequence[str]) -> bool:
+    """Return whether the first filled cell is the label of a total or a note."""
+    return KEYWORD.match(cells[0].strip() or next(filter(str.strip, cells), "")) is not None
+
+
+def labelled_doubt(
+    cells: Sequence[str], figures: FigureColumns, *, is_set_apart: bool, is_below_total: bool = False
+) -> Doubt | None:
     """Recognize a total, or a note that a spreadsheet has padded to the table's width.
 
     A row of data can have only its first cell too, so such a note must follow a blank row or begin with a label.
     """
     if len(cells) > 1 and is_blank(cells[1:]):
         return Doubt("a note") if _NOTE.match(cells[0]) or (is_set_apart and _PHRASE.search(cells[0])) else None
-    if _TOTAL.fullmatch(cells[0]) and any(map(_DIGIT.search, cells)):  # Total is also the name of a company.
-        return Doubt("a total", is_clear=0 in figures or not any(map(_is_text, cells[1:])))
+    label, *others = list(filter(str.strip, cells)) or [""]
+    is_total = _TOTAL.fullmatch(label) or (is_below_total and _STATISTIC.fullmatch(label))
+    if is_total and any(map(_DIGIT.search, others)):  # Total is also the name of a company.
+        is_below_figures = 0 in figures and bool(cells[0].strip())
+        return Doubt("a total", is_clear=is_below_figures or not any(map(_is_text, others)))
     return None
 
 
 def closing_doubt(cells: Sequence[str], figures: FigureColumns) -> Doubt | None:
-    """Recognize lone text below a column of figures. It is a note only if no row follows."""
-    if 0 in figures and _is_text(cells[0]) and is_blank(cells[1:]):
+    """Recognize a note or a total by a first cell that is unlike those above. It is one only if no row follows."""
+    if not may_close(cells):
+        return None
+    if not cells[0].strip():
+        return Doubt("a total", is_clear=False) if figures.has_rows and not figures.has_empty_first else None
+    if 0 not in figures or not _is_text(cells[0]):
+        return None
+    if is_blank(cells[1:]):
         return Doubt("a note", is_clear=not _NEAR_FIGURE.fullmatch(cells[0]))
-    return None
+    return Doubt("a total", is_clear=bool(_STATISTIC.fullmatch(cells[0])))
+
+
+def may_close(cells: Sequence[str]) -> bool:
+    """Return whether a row has lone text, or has only figures and empty cells after a label or an empty cell.
+
+    A total leaves the columns empty that it cannot add up. A row such as `,17` has no such column, and is also how
+    `GROUP BY` ends if a key is NULL.
+    """
+    first, *others = cells
+    filled = list(filter(str.strip, others))
+    if not filled:
+        return not FIGURE.fullmatch(first)
+    if len(filled) == len(others) or _DIGIT.search(first):
+        return False
+    return all(FIGURE.fullmatch(cell.strip(_AROUND_AMOUNT)) for cell in filled)
 
 
 def units_doubt(cells: Sequence[str], data: Sequence[Sequence[str]]) -> Doubt:

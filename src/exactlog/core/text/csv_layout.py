@@ -30,6 +30,7 @@ _UNITS_ROWS_MAX: Final = 3
 _SHOWN_HEADER_LENGTH_MAX: Final = 200
 _DECLARATION: Final = re.compile(r'"?sep=(.)"?\n?')  # Excel's way to state the separator
 _NUMBER: Final = re.compile(r"\s*[-+]?([0-9]+([.,][0-9]+)*|\.[0-9]+)([eE][-+]?[0-9]+)?\s*")
+_RULE: Final = re.compile(r"[-=:\s]*")
 _YEAR: Final = re.compile(r"(19|20)[0-9][0-9]")
 _CODED: Final = re.compile(r"[0-9@]|://")
 """Occurs in numbers, dates, ids and addresses."""
@@ -238,7 +239,12 @@ def _labels(row: _Row, data: Sequence[_Row]) -> list[str]:
 
 
 def _find_units(data: Sequence[_Row]) -> dict[int, Doubt]:
-    """Find the leading rows of units. Data loggers write several, such as `W/m2` above `Avg`."""
+    """Find the leading rows of units. Data loggers write several, such as `W/m2` above `Avg`.
+
+    A database's shell, such as sqlcmd, underlines the header instead. Short dashes can also be missing values.
+    """
+    if data and all(map(_RULE.fullmatch, data[0].cells)) and any(len(cell.strip()) > 2 for cell in data[0].cells):
+        return {data[0].line: Doubt("the header's underline")}
     for count in range(min(_UNITS_ROWS_MAX, len(data) // 2), 0, -1):
         if all(_is_units(row, data[count:]) for row in data[:count]):
             return {row.line: units_doubt(row.cells, [each.cells for each in data[count:]]) for row in data[:count]}

@@ -10,6 +10,7 @@ from exactlog.core.text.csv_doubts import (
     Doubt,
     FigureColumns,
     closing_doubt,
+    has_keyword,
     is_blank,
     labelled_doubt,
 )
@@ -31,8 +32,8 @@ class CsvReader:
 
     A faster parser can pass `offer`, which is called with complete lines in the usual quoting, and their numbers. The
     first may be the header. It returns True if it has read them, which it may do only if each other line is one row
-    that `is_ordinary`, and if the last has more than its first cell or adds no text to `figures`. It must record the
-    rows there.
+    that `is_ordinary`, and if the last is not one that `may_close` while `figures` watches the first column. It must
+    record the rows there.
 
     Attributes:
         layout: None until the header and one row have arrived, or the input has ended.
@@ -66,6 +67,7 @@ class CsvReader:
         self._line = 1
         self._is_in_quotes = False
         self._is_set_apart = False  # whether the last row was blank or a note
+        self._is_below_total = False
 
     def feed(self, text: str, *, is_last: bool = False) -> list[tuple[int, dict[str, str]]]:
         """Return each completed row by column name, with its first line's number. Raises `InputError`."""
@@ -123,7 +125,8 @@ class CsvReader:
     def _is_usual(self, chunk: str, layout: CsvLayout) -> bool:
         """Return whether a parser that knows no other quoting, units or notes would read the next lines right."""
         special = {"backslash": "\\", "none": '"'}.get(self._options.quoting or "double")
-        is_in_doubt = self._is_set_apart or bool(self._closing) or max(layout.units, default=0) >= self._line
+        is_below_odd_row = self._is_set_apart or self._is_below_total or bool(self._closing)
+        is_in_doubt = is_below_odd_row or max(layout.units, default=0) >= self._line
         return (special is None or special not in chunk) and not is_in_doubt
 
     def _read(self, lines: list[str], chunk: str, layout: CsvLayout, *, is_last: bool) -> _Rows:
@@ -145,8 +148,10 @@ class CsvReader:
                     cells.extend([""] * (width - len(cells)))
                 elif len(cells) < width or not is_blank(cells[width:]):
                     raise _other_width(line, lines[line - first], len(cells), layout)
-                is_odd = (watched and not figures.repeats(cells)) or (0 not in watched and KEYWORD.match(cells[0]))
-                if is_odd or was_set_apart or self._closing or line in layout.units:
+                is_odd = (watched and not figures.repeats(cells)) or (
+                    0 not in watched and (KEYWORD.match(cells[0]) or not cells[0].strip())
+                )
+                if is_odd or was_set_apart or self._is_below_total or self._closing or line in layout.units:
                     yield from self._take_odd(line, cells, layout, is_set_apart=was_set_apart)
                 else:
                     yield line, dict(zip(layout.columns, cells, strict=False))
@@ -159,7 +164,10 @@ class CsvReader:
 
     def _take_odd(self, line: int, cells: list[str], layout: CsvLayout, *, is_set_apart: bool) -> _Rows:
         """Yield a row that may not be data, unless it is left out or must wait for the next one."""
-        doubt = layout.units.get(line) or labelled_doubt(cells, self.figures, is_set_apart=is_set_apart)
+        doubt = layout.units.get(line) or labelled_doubt(
+            cells, self.figures, is_set_apart=is_set_apart, is_below_total=self._is_below_total
+        )
+        self._is_below_total = doubt is not None and doubt.kind == "a total"
         if doubt is not None:
             self._is_set_apart = doubt.kind == "a note"
             if not self._keeps(line, cells, doubt, layout):
@@ -211,16 +219,19 @@ class CsvReader:
         if layout is None:  # The footer is the whole file, so all but a header or a single remark may be rows.
             filled = [index for index, text in enumerate(footer) if text.strip()]
             return next(iter(filled[0 if self._options.columns else 1 :]), None)
-        width, index = len(layout.columns), 0
+        width, index, is_below_total = len(layout.columns), 0, self._is_below_total
         reader = cell_reader(footer, layout.separator, self._options.quoting, has_spaces=layout.has_spaces)
         for cells in reader:
             if self._options.allows_short_rows:
                 cells.extend([""] * (width - len(cells)))
             if len(cells) >= width and is_blank(cells[width:]) and not is_blank(cells) and cells != list(layout.header):
                 # An empty cell after a lone one lets a table of one column have notes too.
-                doubt = labelled_doubt([*cells, ""], self.figures, is_set_apart=is_set_apart)
+                doubt = labelled_doubt(
+                    [*cells, ""], self.figures, is_set_apart=is_set_apart, is_below_total=is_below_total
+                )
                 if not (doubt and doubt.is_clear) and self.figures.may_be_row(cells[:width]):
                     return index
+                is_below_total = doubt is not None and doubt.kind == "a total"
             is_set_apart, index = True, reader.line_num
         return None
 
@@ -231,9 +242,10 @@ class CsvReader:
             self._note(f"{flag} left out line {line}: {_shown(text)}")
 
 
-def is_ordinary(cells: tuple[str, ...], layout: CsvLayout) -> bool:
+def is_ordinary(cells: tuple[str, ...], layout: CsvLayout, figures: FigureColumns) -> bool:
     """Return whether `CsvReader` certainly returns a row of the header's width."""
-    return not (cells == layout.header or is_blank(cells) or KEYWORD.match(cells[0]))
+    is_first_gap = not (figures.has_empty_first or cells[0].strip())
+    return not (cells == layout.header or is_first_gap or is_blank(cells) or has_keyword(cells))
 
 
 def _shown(text: str) -> str:

@@ -11,14 +11,16 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from pyarrow import csv
 
-from exactlog.core.text.csv_doubts import FIGURE, MISSING, is_blank
+from exactlog.core.text.csv_doubts import FIGURE, MISSING, FigureColumns, may_close
 from exactlog.core.text.csv_layout import CsvLayout
 from exactlog.core.text.csv_rows import CsvReader, is_ordinary
 from exactlog.core.text.decoding import TextDecoder
 from exactlog.inputs.reader import CHUNK_BYTES, InputOptions
 
 _PLAIN_LENGTH_MAX: Final = 4 * 1024 * 1024
-_SUSPECT: Final = r"^[\x00-\x20\x{85}\x{a0}\x{1680}\x{2000}-\x{205f}\x{3000}]*$|(?i:total|(?:note|source)s?:)"
+_SUSPECT: Final = (
+    r"^[\x00-\x20\x{85}\x{a0}\x{1680}\x{2000}-\x{205f}\x{3000}]*$|(?i:total|summe|gesamt|(?:note|source)s?:)"
+)
 """Finds at least the first cell of each blank row, total and labelled note."""
 
 
@@ -61,10 +63,11 @@ class CsvColumns:
             lines = lines[1:]
         figures = self.reader.figures
         others = {index: _without_figures(table.column(index).combine_chunks()) for index in figures.watched}
-        if not lines or (0 in others and _ends_with_lone_cell(table)):
+        if not lines or (0 in others and may_close([column[-1].as_py() for column in table.columns])):
             return False
         # A figure starts no blank row, total or note. It can start a repeat of the header only if that has one.
-        if (0 not in others or len(others[0]) or FIGURE.fullmatch(layout.header[0])) and _has_odd_row(table, layout):
+        may_be_odd = 0 not in others or len(others[0]) or FIGURE.fullmatch(layout.header[0])
+        if may_be_odd and _has_odd_row(table, layout, figures):
             return False
         for index, cells in others.items():
             has_text = not all(MISSING.fullmatch(each.as_py()) for each in pc.unique(cells))
@@ -99,21 +102,16 @@ def _split(text: str, layout: CsvLayout) -> pa.Table | None:
         return None
 
 
-def _ends_with_lone_cell(table: pa.Table) -> bool:
-    first, *others = (column[-1].as_py() for column in table.columns)
-    return is_blank(others) and not FIGURE.fullmatch(first)
-
-
 def _without_figures(cells: pa.StringArray) -> pa.StringArray:
     if pc.ascii_is_decimal(cells).false_count == 0:  # which is much faster than a pattern
         return cells[:0]
     return cells.filter(pc.invert(pc.match_substring_regex(cells, f"^(?:{FIGURE.pattern})$")))
 
 
-def _has_odd_row(table: pa.Table, layout: CsvLayout) -> bool:
+def _has_odd_row(table: pa.Table, layout: CsvLayout, figures: FigureColumns) -> bool:
     first = table.column(0).combine_chunks()
     is_suspect = pc.or_(pc.match_substring_regex(first, _SUSPECT), pc.equal(first, layout.header[0]))
     if not is_suspect.true_count:
         return False
     columns = (column.to_numpy() for column in table.filter(is_suspect).columns)
-    return not all(is_ordinary(cells, layout) for cells in zip(*columns, strict=True))
+    return not all(is_ordinary(cells, layout, figures) for cells in zip(*columns, strict=True))

@@ -184,7 +184,12 @@ CONTACTS = "name,city,mail\nAnn Lee,Oslo,none\n"
         (ORDERS + "3,pot\n", {"skip_footer": 1, "allows_short_rows": True}, 4),
         (ORDERS, {"skip_footer": 2}, 2),
         (ORDERS, {"skip_footer": 3}, 2),
-        (PRICES + "Summe,,13.50\n", {"skip_footer": 1}, 4),
+        (PRICES + "Razem,,13.50\n", {"skip_footer": 1}, 4),
+        (PRICES + "Max,,13.50\n", {"skip_footer": 1}, 4),
+        (ORDERS + ",,13.50\n", {"doubtful_rows": "skip"}, 4),
+        (PRICES + ",,13.50\n", {"doubtful_rows": "skip"}, 4),
+        (ORDERS + "Razem,,13.50\n", {"doubtful_rows": "skip"}, 4),
+        ("id,firm,city,n\n1,Shell,London,7\n,Total,Paris,5\n", {"doubtful_rows": "skip"}, 3),
         (PRICES + "Total,Paris,13.50\n", {"skip_footer": 1}, 4),
         ("item,n\ntea,\ncup,2\npot,\n", {"skip_footer": 1}, 4),
         (CONTACTS + "Bob Smith,,\n", {"skip_footer": 1}, 3),
@@ -216,6 +221,7 @@ def test_flag_leaves_out_a_line_that_may_be_a_row_only_by_force(text, options, l
         (ORDERS + ",,13.50\n", {"skip_footer": 1}, 2, [4]),
         (ORDERS + "2,,\n", {"skip_footer": 1}, 2, [4]),
         (PRICES + "Total,,13.50\n", {"skip_footer": 1}, 2, [4]),
+        (PRICES + "Total,,13.50\nAverage,,6.75\n", {"skip_footer": 2}, 2, [4, 5]),
         (PRICES + "Exported by the shop,,\n", {"skip_footer": 1}, 2, [4]),
         (CONTACTS + "\nExported by the shop,,\n", {"skip_footer": 1}, 1, [4]),
         ("name\nAnn\nSource: us\n", {"skip_footer": 1}, 1, [3]),
@@ -272,8 +278,59 @@ def test_lone_text_below_a_column_of_numbers_is_doubtful_at_the_end(notes, size)
 
 @pytest.mark.parametrize("size", [1, None])
 @pytest.mark.parametrize(
+    ("table", "totals", "choice"),
+    [
+        (ORDERS, ",,13.50\n", "force-skip"),
+        (PRICES, ",,13.50\n,,6.75\n", "force-skip"),
+        (PRICES, ',,"13,50 €"\n', "force-skip"),
+        (PRICES, ",, $ 13.50 \n", "force-skip"),
+        (ORDERS, "Razem,,13.50\n", "force-skip"),
+        (ORDERS, "Sum,,13.50\n", "skip"),
+        (ORDERS, ",Total,13.50\n", "skip"),
+        (PRICES, ",Total:,13.50\n", "skip"),
+        (PRICES, "Summe,,13.50\n", "skip"),
+        (PRICES, "Total,,13.50\nAverage,,6.75\nCount,,2\n", "skip"),
+    ],
+)
+def test_totals_are_rejected_until_the_flag_of_the_hint_leaves_them_out(table, totals, choice, size):
+    with pytest.raises(InputError, match="line 4 looks like a total") as caught:
+        cells(table + totals, size)
+
+    assert f"pass --doubtful-rows {choice}." in caught.value.hint
+    assert cells(table + totals, size, doubtful_rows=choice) == cells(table)
+    assert len(cells(table + totals, size, doubtful_rows="keep")) == 2 + totals.count("\n")
+
+
+@pytest.mark.parametrize("size", [1, None])
+def test_statistic_is_a_total_only_directly_below_one(size):
+    text = "name,n\nAnn,1\nSubtotal,1\nBo,2\nMax,3\n"
+
+    assert cells(text, size, doubtful_rows="skip") == [["Ann", "1"], ["Bo", "2"], ["Max", "3"]]
+
+
+@pytest.mark.parametrize("size", [1, None])
+def test_underline_of_the_header_is_rejected_until_it_is_skipped(size):
+    text = ORDERS.replace("\n", "\n--,----,-----\n", 1)
+
+    with pytest.raises(InputError, match="line 2 looks like the header's underline"):
+        cells(text, size)
+
+    assert cells(text, size, doubtful_rows="skip") == TWO_ORDERS
+
+
+@pytest.mark.parametrize("size", [1, None])
+@pytest.mark.parametrize(
     ("text", "firsts"),
     [
+        ("land,n\nno,5\nse,7\n,3\n", ["no", "se", ""]),
+        ("chromosome,genes\n21,234\n22,488\nX,842\n", ["21", "22", "X"]),
+        ("a,b,c\n,,1\n,,2\n", ["", ""]),
+        ("a,b\n--,--\n1,2\n", ["--", "1"]),
+        (ORDERS + ",pot,1\n", ["1", "2", ""]),
+        (ORDERS + "A7,,1\n", ["1", "2", "A7"]),
+        (ORDERS + ",,1\n3,pot,1\n", ["1", "2", "", "3"]),
+        (PRICES + ",big,1\npot,,2\n,,3\n", ["tea", "cup", "", "pot", ""]),
+        (PRICES + "Max,,1\n", ["tea", "cup", "Max"]),
         (CONTACTS + "Bob Smith,,\n", ["Ann Lee", "Bob Smith"]),
         (ORDERS + "3,,\n", ["1", "2", "3"]),
         (ORDERS + "gift,,\n3,pot,1\n", ["1", "2", "gift", "3"]),

@@ -55,3 +55,25 @@ def test_note_in_a_chunk_of_its_own_is_rejected(tmp_path, monkeypatch, end):
 
     with pytest.raises(InputError, match="line 4 looks like a note"):
         batch_sizes(tmp_path / "a.csv")
+
+
+@pytest.mark.parametrize("chunk_bytes", [8, 16, 1_000])
+@pytest.mark.parametrize(
+    ("first", "total"), [("x", ",,3"), ("1", ",,3"), ("1", "Razem,,3"), ("x", "Summe,,3"), ("x", ",Total,3")]
+)
+def test_total_is_rejected_in_any_chunk(tmp_path, monkeypatch, first, total, chunk_bytes):
+    (tmp_path / "a.csv").write_text("a,b,c\n" + f"{first},y,1\n" * 3 + f"{total}\n")
+    monkeypatch.setattr(csv_columns, "CHUNK_BYTES", chunk_bytes)
+
+    with pytest.raises(InputError, match="line 5 looks like a total"):
+        batch_sizes(tmp_path / "a.csv")
+
+
+@pytest.mark.parametrize("chunk_bytes", [8, 16, 1_000])
+def test_last_row_without_a_first_cell_is_data_below_another_such_row(tmp_path, monkeypatch, chunk_bytes):
+    (tmp_path / "a.csv").write_text("a,b,c\nx,y,1\nx,y,1\n,y,1\nx,y,1\nx,y,1\n,,3\n")
+    monkeypatch.setattr(csv_columns, "CHUNK_BYTES", chunk_bytes)
+
+    rows, _ = batch_sizes(tmp_path / "a.csv")
+
+    assert sum(rows) == 6
