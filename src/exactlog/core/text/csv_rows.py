@@ -185,10 +185,12 @@ class CsvReader:
         choice = self._options.doubtful_rows
         if choice is None or (choice == "skip" and not doubt.is_clear):
             skip = "--doubtful-rows skip" if doubt.is_clear else FORCE_SKIP
+            # `keep` also keeps the doubtful rows that the user has not been shown yet.
+            footer = ", and --skip-footer for any totals or notes below the table" if line in layout.units else ""
             raise InputError(
                 f"line {line} looks like {doubt.kind}{'' if doubt.is_clear else ', but may be data'}: "
                 f"{_shown(layout.separator.join(cells))}",
-                hint=f"To leave out such rows, pass {skip}. If they are data, pass --doubtful-rows keep.",
+                hint=f"To leave out such rows, pass {skip}. If they are data, pass --doubtful-rows keep{footer}.",
             )
         if choice != "keep":
             self._leave_out(line, layout.separator.join(cells), flag="--doubtful-rows")

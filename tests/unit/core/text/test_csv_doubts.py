@@ -253,6 +253,16 @@ def test_first_row_that_may_be_units_or_data_is_not_skipped(row):
     assert cells(text, doubtful_rows="force-skip") == [["Bo", "1", "2"]]
 
 
+def test_hint_that_keeps_a_first_row_also_says_how_to_leave_out_a_total():
+    text = "name,house,floor\nAnn,12a,\nBo,3,\nTotal,3,\n"
+
+    with pytest.raises(InputError, match="line 2 looks like units") as caught:
+        cells(text)
+
+    assert "--doubtful-rows keep, and --skip-footer" in caught.value.hint
+    assert cells(text, doubtful_rows="keep", skip_footer=1) == [["Ann", "12a", ""], ["Bo", "3", ""]]
+
+
 @pytest.mark.parametrize("row", [",W/m2,1/s", "name,W/m2,degC", "-,%,"])
 def test_first_row_of_clear_units_is_skipped(row):
     assert cells(f"a,b,c\n{row}\nBo,1,2\n", doubtful_rows="skip") == [["Bo", "1", "2"]]
