@@ -9,7 +9,7 @@ from confluent_kafka import KafkaError, KafkaException, Producer
 
 from exactlog.eos.processing import merge, serial_dispatch
 from exactlog.eos.processing.admin import TopicAdmin
-from exactlog.eos.processing.order import ends, oldest_first
+from exactlog.eos.processing.order import ends, oldest_first, retry_waits
 from exactlog.eos.processing.positions import PositionTracker
 from tests.conformance.eos import processors
 from tests.conformance.eos.processors import processor
@@ -141,7 +141,7 @@ def test_all_topics_wait_for_the_database(log, tmp_path, caplog):
     assert list(dict.fromkeys(log.times())) == times
 
 
-def test_other_topics_overtake_a_retry_and_the_order_then_recovers(log, start):
+def test_other_topics_overtake_an_outage_and_the_order_then_recovers(log, start):
     write_month(log)
 
     def fail(topic, _at_ms):
@@ -157,6 +157,100 @@ def test_other_topics_overtake_a_retry_and_the_order_then_recovers(log, start):
 
     log.wait(772)
     assert log.times()[71:] == [*range(0, 700 * HOUR_MS, HOUR_MS), 702 * HOUR_MS]
+
+
+@pytest.fixture
+def bad(log):
+    """Return a set of times. The handler fails on each record that has one of them."""
+    times_ms = set()
+
+    def fail(_topic, at_ms):
+        if at_ms in times_ms:
+            raise ValueError
+
+    log.before = fail
+    log.options["dead_letter_topic"] = "failed"
+    return times_ms
+
+
+@pytest.mark.parametrize("has_database", [False, True])
+def test_bad_records_do_not_let_other_topics_overtake_their_backlog(log, bad, monkeypatch, tmp_path, has_database):
+    monkeypatch.setattr(retry_waits, "WAIT_S_MAX", TIMEOUT_S * 10)
+    times = write_month(log)
+    bad |= {5 * HOUR_MS, 300 * HOUR_MS + 1, 400 * HOUR_MS}
+
+    log.run(database=f"sqlite:///{tmp_path}/shop.db" if has_database else None)
+
+    assert log.times() == [each for each in times if each not in bad]
+
+
+def test_retry_gets_the_record_that_it_needs_from_a_fast_clock(log):
+    log.write("usage", [0])
+    log.write("prices", [30_000, HOUR_MS])
+    log.before = lambda topic, _at_ms: topic == "prices" or log.calls[0]
+
+    log.run()
+
+    assert log.times() == [30_000, 0, HOUR_MS]
+
+
+def test_live_record_does_not_wait_for_a_retry_in_a_backlog(log, bad, start, monkeypatch):
+    monkeypatch.setattr(retry_waits, "WAIT_S_MAX", TIMEOUT_S * 10)
+    bad.add(0)
+    log.write("usage", [0])
+    log.write_live("prices")
+
+    start(**log.options, retries=1_000)
+
+    log.wait(1)
+
+
+@pytest.mark.parametrize("retries", [2, 1_000])
+def test_partition_that_keeps_failing_is_overtaken(log, bad, start, monkeypatch, retries):
+    monkeypatch.setattr(retry_waits, "WAIT_S_MAX", 0.5)
+    bad.update(range(5_000))
+    log.write("usage", range(5_000))
+    log.write("prices", [HOUR_MS])
+
+    start(**log.options, retries=retries)
+
+    log.wait(1)
+
+
+@pytest.mark.slow
+def test_each_minute_of_a_backlog_may_wait_for_retries_again(log, bad, monkeypatch):
+    monkeypatch.setattr(retry_waits, "WAIT_S_MAX", 1.5)
+    bad.update(range(0, 16 * HOUR_MS, 2 * HOUR_MS))
+    log.write("usage", range(0, 16 * HOUR_MS, HOUR_MS))
+    log.write("prices", [DAY_MS])
+
+    log.run()
+
+    assert log.calls[-1] == ("prices", DAY_MS)
+
+
+def test_outage_of_the_handler_does_not_hold_a_backlog(log, bad, start, monkeypatch):
+    monkeypatch.setattr(retry_waits, "WAIT_S_MAX", TIMEOUT_S * 10)
+    bad.add(0)
+    log.write("usage", [0])
+    log.write("prices", [HOUR_MS])
+
+    start(**log.options, wait_on=ValueError)
+
+    log.wait(1)
+
+
+def test_retry_in_an_added_topic_does_not_hold_the_others(log, bad, start, monkeypatch):
+    monkeypatch.setattr(retry_waits, "WAIT_S_MAX", TIMEOUT_S * 10)
+    log.write("prices", [DAY_MS])
+    log.run(topics=["prices"])
+    bad.add(0)
+    log.write("usage", range(100))
+    log.write("prices", range(DAY_MS + 1, DAY_MS + 100))
+
+    start(**log.options, retries=1_000)
+
+    log.wait(100)
 
 
 def test_slow_failures_leave_time_to_newer_records(broker, log, start, monkeypatch):

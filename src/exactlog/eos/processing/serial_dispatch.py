@@ -2,7 +2,7 @@
 
 from time import monotonic
 
-from exactlog.eos.processing import inbox
+from exactlog.eos.processing import failures, inbox
 from exactlog.eos.processing.admin import TopicAdmin
 from exactlog.eos.processing.assignment import Assignment
 from exactlog.eos.processing.batch import BATCH_DURATION_S_MAX
@@ -70,6 +70,6 @@ class SerialDispatcher:
     def _handle_failure(self, pending: PendingRecord, error: BaseException, seconds: float) -> None:
         if retry_later(self._job, self._assignment, pending, error):
             pending.partition.is_held = True
-            self._inbox.note_failure(seconds)
+            self._inbox.note_failure(pending, seconds, is_outage=failures.is_outage(self._options, error))
         else:
             self._assignment.finish(pending, give_up(self._run, pending.record, error))

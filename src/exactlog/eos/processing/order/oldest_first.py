@@ -1,8 +1,8 @@
 """Feeds the handler of a processor with several topics, oldest record first.
 
 A refill has fixed ends and may wait forever. A member of a group has neither, so this module decides what the merge
-waits for. It waits only for a fetch, and never for a producer: not for a partition that is at its end or at an open
-transaction, that is held for a retry, or that has been silent for ten seconds.
+waits for. It waits for a fetch, and briefly for a retry. It never waits for a producer or an outage: not for a
+partition that is at its end or at an open transaction, that is held by `wait_on`, or that is silent for ten seconds.
 
 Three kinds of records take turns, so that none can starve another: due retries and timeouts, the partitions with late
 records, and the rest. Within the last two, the oldest record goes first.
@@ -20,6 +20,7 @@ from exactlog.eos.processing.clients import POLL_S
 from exactlog.eos.processing.merge import TimeMerge, final_count, oldest
 from exactlog.eos.processing.order.backfills import Backfills
 from exactlog.eos.processing.order.ends import LogEnds
+from exactlog.eos.processing.order.retry_waits import RetryWaits
 from exactlog.eos.processing.partition import PartitionState, PendingRecord
 from exactlog.eos.processing.records import Record
 from exactlog.eos.processing.run_state import RunState
@@ -39,6 +40,8 @@ class OldestFirst:
         self._merge = TimeMerge(assignment, self._delays, self._time_ms)
         self._ends = LogEnds(run.job, admin, assignment, lambda: run.positions.is_broker_reachable)
         self._backfills = Backfills(run.job)
+        self._retry_waits = RetryWaits()
+        self._awaits_retry = False
         self._now_ms = 0
         self._turn = 0
         self._unfinished: set[PartitionState] = set()
@@ -52,7 +55,7 @@ class OldestFirst:
     def poll(self, records_max: int) -> None:
         """Poll at least once, and until the merge can continue or the consumer has no further record."""
         assignment = self._assignment
-        if monotonic() >= self._retries_rest_until or assignment.is_idle():
+        if monotonic() >= self._retries_rest_until or assignment.is_idle() or self._awaits_retry:
             inbox.release_due(assignment)
         for partition in assignment:
             if partition.delay_ms is None:
@@ -62,7 +65,8 @@ class OldestFirst:
         wanted = max(records_max, _POLL_RECORDS_MIN)
         # Polling ahead would pause partitions, which repeats their fetches.
         is_supplied = self._has_filled_batch and sum(len(each.unhandled) for each in assignment) >= 2 * wanted
-        must_wait = assignment.is_idle() or self._is_database_down() or (self._awaited and not self._due())
+        is_blocked = self._awaited or (self._awaits_retry and self._held())
+        must_wait = assignment.is_idle() or self._is_database_down() or (is_blocked and not self._due())
         self._merge.poll(POLL_S if must_wait else 0, 1 if is_supplied and not self._backfills.is_suspected else wanted)
         self._wait_for_fetches(wanted)
         self._ends.note_awaited(self._awaited)
@@ -81,7 +85,9 @@ class OldestFirst:
                 self._oldest(set(free) - self._late, count),
                 self._oldest(self._late.intersection(free), count),
             )
-        if regular:
+        allowed = self._retry_waits.allowed(regular, self._held(), self._now_ms)
+        self._awaits_retry = bool(regular) and not allowed and not late
+        if regular := allowed:
             is_overtaking = any(each.is_held or each.silent_at is not None for each in self._undelayed())
             self._backfills.note_next(regular[0].time_ms, self._now_ms, is_overtaking=is_overtaking)
         kinds = [each for each in (self._due(), regular, late) if each]
@@ -92,8 +98,10 @@ class OldestFirst:
         turns = chain.from_iterable(zip_longest(*kinds[first:], *kinds[:first]))
         return [each for each in turns if each is not None]
 
-    def note_failure(self, seconds: float) -> None:
+    def note_failure(self, pending: PendingRecord, seconds: float, *, is_outage: bool) -> None:
         """Leave as much time to the other records as a slow failure took, because a retry is always the oldest."""
+        may_wait = not (is_outage or pending.partition in self._late or self._job.is_stopping)
+        self._retry_waits.note_failure(pending, seconds, may_wait=may_wait)
         if seconds > 2 * BATCH_DURATION_S_MAX:
             self._retries_rest_until = monotonic() + seconds
 
@@ -120,6 +128,7 @@ class OldestFirst:
             self._is_live = self._assignment.is_caught_up and all(at >= self._now_ms - _LIVE_MS for at in firsts_ms)
             if is_new := any(each.stable_end is None for each in self._undelayed()):
                 self._backfills.forget()
+                self._retry_waits.forget()
             if is_new or (not is_renewed and not self._is_live and self._ends.are_stale(free)):
                 self._ends.renew(self._undelayed())
                 is_renewed = True
@@ -141,6 +150,9 @@ class OldestFirst:
 
     def _undelayed(self) -> list[PartitionState]:
         return [each for each in self._assignment if each.delay_ms is None]
+
+    def _held(self) -> list[PartitionState]:
+        return [each for each in self._undelayed() if each.is_held]
 
     def _free(self) -> list[PartitionState]:
         """Return the undelayed partitions that do not wait for a retry."""
