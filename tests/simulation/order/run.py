@@ -53,7 +53,9 @@ class Run:
 
     def run(self):
         admin = AdminClient(self._kafka)
-        for request in admin.create_topics([NewTopic(each, self._keys[-1][1] + 1) for each in self._topics]).values():
+        kept = {"retention.ms": "-1"}  # Apache Kafka would delete a backlog of this age
+        topics = [NewTopic(each, self._keys[-1][1] + 1, config=kept) for each in self._topics]
+        for request in admin.create_topics(topics).values():
             request.result()
         upstream = self._write_backlog()
         readable = sum(map(len, self._unhandled.values()))
