@@ -31,6 +31,6 @@ class CassandraModule(pytest.Module):
 
 
 def declared(package):
-    """Return the installed exactlog's requirement for a package, such as `uvloop>=0.22.1`."""
+    """Return the installed exactlog's requirement for a package, such as `uvloop>=0.23`."""
     (bounds,) = {each.specifier for each in map(Requirement, metadata.requires("exactlog")) if each.name == package}
     return f"{package}{bounds}"
