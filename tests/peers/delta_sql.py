@@ -10,7 +10,7 @@ from typing import Any
 
 from tests.peers.jars import jars_of_pom
 from tests.peers.java_options import QUICK_START
-from tests.peers.toolchain import require_tools
+from tests.peers.older_java import older_java_home
 
 _SOURCES = Path(__file__).with_name("java") / "delta"
 _OPENED = ("java.lang.invoke", "java.net", "java.nio", "java.util", "sun.nio.ch", "sun.util.calendar")
@@ -31,11 +31,11 @@ def running_delta_sql(
     folder: Path, *, java_options: Sequence[str] = (*QUICK_START, "-Xmx1g")
 ) -> Iterator[Callable[[str], list[list[Any]]]]:
     """Yield a function that runs a statement and returns its rows. Raises `PeerMissingError` or `RuntimeError`."""
-    require_tools("java", "javac")
     jars = jars_of_pom("delta-sql", _SOURCES / "pom.xml")
     options = [f"--add-opens=java.base/{name}=ALL-UNNAMED" for name in _OPENED]
     options += [f"-Dspark.{name}={value}" for name, value in _SETTINGS.items()]
-    command = ["java", *java_options, *options, "-cp", f"{jars}/*", str(_SOURCES / "DeltaSql.java")]
+    java = older_java_home() / "bin" / "java"
+    command = [str(java), *java_options, *options, "-cp", f"{jars}/*", str(_SOURCES / "DeltaSql.java")]
     environment = os.environ | {"SPARK_LOCAL_IP": "127.0.0.1", "SPARK_LOCAL_DIRS": str(folder)}
     with subprocess.Popen(
         command, cwd=folder, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True

@@ -1,4 +1,4 @@
-"""Provides Java 17 for Cassandra 5 and Spark 4.0, which cannot start on Java 25. As a program, it prints JAVA_HOME."""
+"""Provides Java 17 for Cassandra 5 and Spark before 4.2, which fail on Java 25. As a program, it prints JAVA_HOME."""
 
 from pathlib import Path
 

@@ -17,6 +17,10 @@ from exactlog.pipeline.errors import CHECKS
 JAVA_MIN: Final = 17
 """The oldest Java that Apache Spark 4 supports."""
 
+_JAVA_WITHOUT_SUBJECT: Final = 24
+_SPARKS_THAT_NEED_SUBJECT: Final = ("4.0.", "4.1.")
+"""Their Hadoop library calls `Subject.getSubject` to open a file system, which always fails from Java 24 on."""
+
 _JAVA_HINT: Final = f"Install JDK {JAVA_MIN} or later, or point JAVA_HOME to one."
 
 CLUSTER_PORT_DEFAULT: Final = 7077
@@ -30,7 +34,7 @@ class SparkMissingError(ExactlogError):
 
 
 class JavaMissingError(ExactlogError):
-    """Java is missing or too old for Spark."""
+    """Java is missing, or this Spark cannot run on it."""
 
     code = "java-missing"
 
@@ -99,12 +103,17 @@ def require_iceberg() -> None:
     require_supported("pyiceberg", SparkMissingError)
 
 
-def require_java() -> None:
-    """Raise `JavaMissingError` unless the Java that Spark will start exists and is new enough."""
+def require_java(spark_version: str = "") -> None:
+    """Raise `JavaMissingError` unless the Java that Spark will start exists, and can run this version of Spark."""
     program = java_program()
     found = java_version(program)
     if found < JAVA_MIN:
         raise JavaMissingError(f"{program} is Java {found}; Spark needs Java {JAVA_MIN} or later", hint=_JAVA_HINT)
+    if found >= _JAVA_WITHOUT_SUBJECT and spark_version.startswith(_SPARKS_THAT_NEED_SUBJECT):
+        raise JavaMissingError(
+            f"{program} is Java {found}, on which Spark {spark_version} cannot open a file",
+            hint="Upgrade to PySpark 4.2, or point JAVA_HOME to JDK 17 or 21.",
+        )
 
 
 def java_program() -> str:

@@ -51,11 +51,6 @@ _MODULES_OF_ARROW_JOBS: Final = r"pyspark\.(testing\.utils|sql\.pandas\.function
 
 _DRIVER_OPTIONS: Final = "spark.driver.extraJavaOptions"
 _BASELINE_COMPILER_ONLY: Final = "-XX:TieredStopAtLevel=1"
-_UNSAFE_MEMORY: Final = "--sun-misc-unsafe-memory-access=allow"
-"""Without this option, Arrow cannot allocate memory on Java 25. Spark passes it from 4.2 on. Java 17 ignores it."""
-_REMOVED_FROM_JAVA: Final = "getSubject is"
-"""The start of the error with which the Hadoop library of Spark 4.0 fails on Java 25."""
-_NEW_JAVA_HINT: Final = "This Spark cannot run on this Java. Upgrade PySpark, or point JAVA_HOME to JDK 17 or 21."
 _FEW_CORES: Final = 2
 """With this many cores or fewer, the JVM's optimizing compiler competes with the tasks, so a local session omits it."""
 _JARS: Final = "spark.jars"
@@ -115,7 +110,7 @@ def session(
 
     Raises:
         SparkMissingError: PySpark or Arrow is missing or has an unsupported version.
-        JavaMissingError: Java is missing or too old.
+        JavaMissingError: Java is missing, or this Spark cannot run on it.
         JarMissingError: a jar does not exist.
         UnavailableError: the cluster's master cannot be reached.
         SessionRunningError: a session with other settings is already running.
@@ -123,7 +118,7 @@ def session(
     """
     require_spark()
     require_jars(jars)
-    from pyspark import SparkContext  # noqa: PLC0415  optional dependency
+    from pyspark import SparkContext, __version__  # noqa: PLC0415  optional dependency
 
     wanted = dict(config or {})
     if master is not None:
@@ -132,7 +127,7 @@ def session(
     if running is not None:
         return _reuse(running, master, wanted, jars)
     if not is_submitted():
-        require_java()
+        require_java(__version__)
         master = master or wanted.get("spark.master") or _master_in_submit_arguments() or MASTER_DEFAULT
     if master is not None:
         _require_classic(master)
@@ -229,8 +224,7 @@ def _start(master: str | None, app_name: str, wanted: dict[str, str], jars: Sequ
         raise
     except Exception as error:
         explained = explain(error)
-        hint = _NEW_JAVA_HINT if _REMOVED_FROM_JAVA in str(explained) else explained.hint
-        raise SparkStartError(f"Spark failed to start: {explained}", hint=hint) from error
+        raise SparkStartError(f"Spark failed to start: {explained}", hint=explained.hint) from error
     if is_submitted() and context.getConf().get(LOG_LEVEL) is None:
         context.setLogLevel("OFF")
     watch_executors(context)
@@ -335,13 +329,10 @@ def _include_in_streams() -> None:
 
 def _launch(conf: "SparkConf", wanted: Mapping[str, str]) -> "JavaGateway":
     """Start the JVM. Its standard error is hidden, except for worker warnings, unless a log level is set."""
-    from pyspark import __version__  # noqa: PLC0415  optional dependency
-    from pyspark.errors import PySparkRuntimeError  # noqa: PLC0415
+    from pyspark.errors import PySparkRuntimeError  # noqa: PLC0415  optional dependency
     from pyspark.java_gateway import launch_gateway  # noqa: PLC0415
 
     options = wanted.get(_DRIVER_OPTIONS, "")
-    if __version__.startswith("4.1."):
-        options = f"{_UNSAFE_MEMORY} {options}"
     # The launcher is a JVM that only prints the driver's command line.
     os.environ.setdefault("SPARK_LAUNCHER_OPTS", _BASELINE_COMPILER_ONLY)
     is_local = (conf.get("spark.master") or "").startswith("local")

@@ -26,7 +26,7 @@ from tests.support.local_tasks import LocalTasks
 def test_session_takes_the_master_of_the_submit_arguments(monkeypatch, arguments, master):
     monkeypatch.setenv("PYSPARK_SUBMIT_ARGS", arguments)
     monkeypatch.setattr(SparkContext, "_active_spark_context", None)
-    monkeypatch.setattr(spark_session, "require_java", lambda: None)
+    monkeypatch.setattr(spark_session, "require_java", lambda _: None)
     monkeypatch.setattr(spark_session, "_start", lambda chosen, *_: chosen)
 
     assert (spark_session.session(), spark_session.session("local")) == (master, "local")

@@ -59,6 +59,24 @@ def test_old_java_is_rejected(java_that_says):
         require_java()
 
 
+@pytest.mark.parametrize(("spark", "java"), [("4.0.6", 25), ("4.1.4", 24)])
+def test_java_that_is_too_new_for_this_spark_is_rejected(java_that_says, monkeypatch, spark, java):
+    java_that_says(f'openjdk version "{java}"')
+    monkeypatch.setattr(pyspark, "__version__", spark)
+    monkeypatch.setattr(pyspark.SparkContext, "_active_spark_context", None)
+
+    with pytest.raises(JavaMissingError, match=f"Java {java}.*Spark {spark}") as raised:
+        session()
+    assert "JDK 17 or 21" in raised.value.hint
+
+
+@pytest.mark.parametrize(("spark", "java"), [("4.1.4", 21), ("4.2.0", 17), ("4.2.0", 25), ("4.10.0", 25)])
+def test_java_that_this_spark_supports_is_accepted(java_that_says, spark, java):
+    java_that_says(f'openjdk version "{java}"')
+
+    require_java(spark)
+
+
 def test_program_without_a_java_version_is_rejected(java_that_says):
     program = java_that_says("what?", code=3)
 
