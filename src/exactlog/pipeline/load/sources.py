@@ -12,6 +12,7 @@ import zlib
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from fnmatch import fnmatchcase
+from itertools import islice
 from pathlib import Path
 from typing import BinaryIO, Final
 from urllib.parse import unquote
@@ -241,7 +242,13 @@ def _matches(
     """Yield the files that match one pattern for each level, and all files in directories that match."""
     entries = folder.list_entries(parent=parent)
     tables.note_listing(folder, {entry.base_name for entry in entries})
-    yield from _matching_entries(folder, entries, patterns, broken_links, tables)
+    files = _matching_entries(folder, entries, patterns, broken_links, tables)
+    # A pattern such as `**/*.csv` also searches the tables beside its files. They matter only if it matches there.
+    first = list(islice(files, 1)) if patterns else []
+    if first or not patterns:
+        tables.reject_table(folder)
+    yield from first
+    yield from files
 
 
 def _matching_entries(

@@ -52,8 +52,12 @@ class TableFolders:
         self._real_folder = cache(_resolved)
 
     def note_listing(self, folder: Location, names: Collection[str]) -> None:
-        """Reject a listed directory that is a table. Its names also save later requests."""
+        """Keep the names of a directory's entries, which save later requests."""
         self._names[folder] = names
+
+    def reject_table(self, folder: Location) -> None:
+        """Reject a listed directory that is a table."""
+        names = self._names[folder]
         if any(name.startswith(_HUDI_PARTITION) for name in names):
             raise _table_error(folder, "Hudi")
         self._reject_table(folder, "data" in names)

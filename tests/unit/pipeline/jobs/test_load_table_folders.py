@@ -41,6 +41,30 @@ def test_ordinary_files_near_a_table_are_found(tmp_path):
     assert names(tmp_path / "table/notes", tmp_path / "data") == ["b.parquet", "a.csv"]
 
 
+@pytest.mark.parametrize("kind", TABLES)
+@pytest.mark.parametrize("pattern", ["**/*.csv", "*/*.csv"])
+def test_pattern_that_matches_no_file_of_a_neighboring_table_is_accepted(tmp_path, kind, pattern):
+    write_tree(tmp_path / "table", dict.fromkeys(TABLES[kind], ""))
+    write_tree(tmp_path, {"incoming/a.csv": ""})
+
+    assert names(tmp_path / pattern) == ["a.csv"]
+
+
+@pytest.mark.parametrize(("kind", "pattern"), [("Delta", "**/*.parquet"), ("Iceberg", "**/*.json"), ("Hudi", "*")])
+def test_pattern_that_matches_a_file_of_a_table_is_rejected(tmp_path, kind, pattern):
+    write_tree(tmp_path / "table", dict.fromkeys(TABLES[kind], ""))
+
+    with pytest.raises(InputError, match=kind):
+        names(tmp_path / pattern)
+
+
+def test_table_without_data_files_is_rejected(tmp_path):
+    write_tree(tmp_path, {"_delta_log/0.json": ""})
+
+    with pytest.raises(InputError, match="Delta"):
+        names(tmp_path)
+
+
 def write_at(path, text, *, time_s):
     write_tree(path.parent, {path.name: text})
     os.utime(path, (time_s, time_s))
