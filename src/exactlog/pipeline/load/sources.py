@@ -242,6 +242,8 @@ def _matches(
     """Yield the files that match one pattern for each level, and all files in directories that match."""
     entries = folder.list_entries(parent=parent)
     tables.note_listing(folder, {entry.base_name for entry in entries})
+    if tables.is_stream_checkpoint(folder):
+        return
     files = _matching_entries(folder, entries, patterns, broken_links, tables)
     # A pattern such as `**/*.csv` also searches the tables beside its files. They matter only if it matches there.
     first = list(islice(files, 1)) if patterns else []

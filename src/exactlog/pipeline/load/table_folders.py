@@ -30,6 +30,7 @@ _log = logging.getLogger("exactlog.pipeline")
 _TABLE_LOGS: Final = {"_delta_log": "Delta", ".hoodie": "Hudi"}
 _HUDI_PARTITION: Final = ".hoodie_partition_metadata"
 _STREAM_LOG: Final = "_spark_metadata"
+_CHECKPOINT_ENTRIES: Final = ("metadata", "offsets")
 _BATCH: Final = re.compile(r"([0-9]+)(\.compact)?")
 _READ_BYTES: Final = 8 * 1024 * 1024
 _COPY_HINT: Final = f"To load all its files, copy them to a directory without {_STREAM_LOG}, and load that."
@@ -61,6 +62,11 @@ class TableFolders:
         if any(name.startswith(_HUDI_PARTITION) for name in names):
             raise _table_error(folder, "Hudi")
         self._reject_table(folder, "data" in names)
+
+    def is_stream_checkpoint(self, folder: Location) -> bool:
+        """Return whether a listed directory is a checkpoint, and its listed parent is a stream's output."""
+        is_in_stream = _STREAM_LOG in self._names.get(_parent(folder), ())
+        return is_in_stream and all(name in self._names[folder] for name in _CHECKPOINT_ENTRIES)
 
     def data_files(self, files: Sequence[Location]) -> list[Location]:
         """Return the files without those that a stream has not committed."""

@@ -92,6 +92,22 @@ def test_only_the_committed_files_of_a_stream_are_found(stream, sources, caplog)
     assert "failed.csv" in caplog.text
 
 
+CHECKPOINT = dict.fromkeys(("metadata", "offsets/0", "commits/0", "state/0/0/1.delta"), "")
+
+
+@pytest.mark.parametrize("source", ["", "*", "**/*"])
+def test_checkpoint_inside_a_streams_output_is_left_out(stream, source):
+    write_tree(stream / "checkpoint", CHECKPOINT)
+
+    assert names(stream / source) == ["a.csv", "b.csv"]
+
+
+def test_directory_with_a_checkpoints_names_is_searched_outside_a_streams_output(tmp_path):
+    write_tree(tmp_path / "survey", dict.fromkeys(("metadata/a.csv", "offsets/b.csv"), ""))
+
+    assert names(tmp_path) == ["a.csv", "b.csv"]
+
+
 def test_compacted_batch_stands_for_the_deleted_ones(stream):
     shutil.rmtree(stream / "_spark_metadata")
     commit(stream, "9.compact", "day=1/a.csv", time_s=10)
