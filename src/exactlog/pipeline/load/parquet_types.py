@@ -85,6 +85,8 @@ def _true_type(read: pa.DataType, leaf_types: Iterator[str], unsupported: Callab
             return pa.string() if read == pa.binary() else read
         if logical == "UUID":
             return pa.uuid()
+        if pa.types.is_duration(stored):  # Parquet has no such type, so only Arrow's metadata shows it.
+            raise unsupported(str(stored))
         if logical not in _READ_BY_ARROW:
             raise unsupported(logical.upper())
         return read

@@ -66,6 +66,14 @@ def test_interval_and_variant_of_duckdb_are_rejected_by_name(file, value):
         rows(file)
 
 
+@pytest.mark.parametrize("column", [pa.array([1], pa.duration("us")), pa.array([[1]], pa.list_(pa.duration("s")))])
+def test_duration_is_rejected_with_the_name_of_its_file(file, column):
+    pq.write_table(pa.table({"wait": column}), file)
+
+    with pytest.raises(InputError, match=r"column wait of \S+\.parquet .*duration"):
+        rows(file)
+
+
 def test_uuid_is_text(file):
     ids = pa.array([UUID(int=7).bytes], pa.uuid())
     pq.write_table(pa.table({"id": ids}), file)
