@@ -11,15 +11,19 @@ STORED = json.loads(Path(__file__).with_name("retry_records_1.json").read_text()
 
 def test_stored_retries_are_handled_as_their_originals(exactlog_own_broker):
     broker = exactlog_own_broker
-    broker.create_topic("charges")
-    for key, value, headers in STORED:
-        broker.produce("pay.exactlog-retry-1", value, key=key, headers=dict(headers))
-    seen = []
+    topics, seen = ["charges", "charges.eu"], []
+    for topic in topics:
+        broker.create_topic(topic)
 
     def note(each, _transaction):
         seen.append((each.topic(), each.partition(), each.offset(), each.timestamp(), each.value(), each.headers()))
 
-    Processor(broker.bootstrap_servers, group="pay", topics=["charges"], handle=note).run(follow=False)
+    pay = Processor(broker.bootstrap_servers, group="pay", topics=topics, handle=note)
+    pay.run(follow=False)  # a group without offsets would skip the retries
+    for key, value, headers in STORED:
+        broker.produce("pay.exactlog-retry-1", value, key=key, headers=dict(headers))
+
+    pay.run(follow=False)
 
     assert seen == [
         ("charges", 0, 42, (1, 1772442900000), b"tea", [("trace", b"7")]),

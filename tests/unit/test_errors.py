@@ -24,6 +24,7 @@ PACKAGES_BY_PAGE = {
     "journal-stores.md": ("journal",),
     "load.md": ("pipeline",),
     "monitor-a-service.md": ("eos",),
+    "outbox.md": ("eos",),
     "positions.md": ("errors",),
     "processor.md": ("eos",),
     "projections.md": ("journal",),
