@@ -140,7 +140,7 @@ def test_processor_blocked_outside_its_handler_warns_and_stays_healthy(
     broker, clock, warnings, monkeypatch, *, poll_interval_ms, limit_s
 ):
     blocker, commit = Blocker(), ClientPair.commit
-    monkeypatch.setattr(ClientPair, "commit", lambda *args: (blocker.plain(), commit(*args)))
+    monkeypatch.setattr(ClientPair, "commit", lambda *args, **options: (blocker.plain(), commit(*args, **options)))
     broker.produce("orders", b"1")
 
     with running(processor(broker, lambda *_: None, {"max.poll.interval.ms": poll_interval_ms}), blocker) as worker:

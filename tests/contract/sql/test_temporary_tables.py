@@ -5,7 +5,7 @@ import pytest
 from exactlog.eos.processing import serial_dispatch
 from exactlog.journal.projections import partition_worker
 from tests.contract.sql.test_sql_rules import on
-from tests.contract.sql.workers import POSTGRES, execute, insert, scalar
+from tests.contract.sql.workers import POSTGRES, ProcessorService, execute, insert, scalar
 
 NUMBERS = [0, 1, 2, 3, 4]
 EMPTIED = "IF NOT EXISTS staged (number int) ON COMMIT DELETE ROWS"
@@ -60,7 +60,8 @@ def test_inputs_share_a_commit_if_their_temporary_table_keeps_its_rows(service):
     service.send(NUMBERS)
     service.run(handle)
 
-    assert service.query("SELECT count(*) FROM total WHERE cents > 0 GROUP BY cents ORDER BY cents") == [1, 4]
+    sizes = [1, 1, 3] if isinstance(service, ProcessorService) else [1, 4]  # a processor's first batch has one record
+    assert service.query("SELECT count(*) FROM total WHERE cents > 0 GROUP BY cents ORDER BY cents") == sizes
 
 
 @on(["postgresql-url"])
