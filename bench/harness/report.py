@@ -1,5 +1,6 @@
 """Formats results for the terminal, and publishes them as bench/RESULTS.md, a chart and the README's headlines."""
 
+from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import groupby
 from pathlib import Path
@@ -8,7 +9,7 @@ from typing import Final, NamedTuple
 from bench.harness.chart import Bar, bar_chart
 from bench.harness.published import Entry, Origin, Summary, store, summarize, updated
 from bench.harness.results import Result, Results
-from bench.harness.rows import TRANSACTION_ROUND_FACTOR, Row, Section
+from bench.harness.rows import TRANSACTION_ROUND_FACTOR, Row, Section, Side
 
 PAGE: Final = Path("bench", "RESULTS.md")
 TARGETS_PAGE: Final = Path("docs", "performance.md")
@@ -108,10 +109,12 @@ def publish(
     """Write the default rows' results into a checkout, beside the published figures of the rows that did not run.
 
     Raises:
-        ValueError: a page lacks its markers, or the headlines would come from several runs. Nothing is written.
+        ValueError: a page lacks its markers, the headlines would come from several runs, or the same work would have
+            two figures. Nothing is written.
     """
     rows = [row for section in sections for row in section.rows if row.is_default]
     entries = updated(project, rows, results)
+    _require_one_figure_for_each_side(rows, entries)
     lines = {row.name: _line(row, entries[row.name].summary) for row in rows if row.name in entries}
     origins = sorted(dict.fromkeys(entry.origin for entry in entries.values()), key=lambda origin: origin.date)
     runs = {name: str(origins.index(entry.origin) + 1) for name, entry in entries.items()}
@@ -145,6 +148,17 @@ def publish(
     rates = [(caption, entries[name].summary) for name, caption in (bars or {}).items() if name in entries]
     drawn = [Bar(*caption, each.ratio, *each.spread) for caption, each in rates if each.ratio is not None]
     (project / CHART).write_text(bar_chart(drawn, warning=" ".join(warning).strip("*")), encoding="utf-8")
+
+
+def _require_one_figure_for_each_side(rows: Sequence[Row], entries: Mapping[str, Entry]) -> None:
+    """Reject rows that share a measurement of exactlog, unless they were measured together."""
+    sharing = defaultdict[tuple[Side, str], list[str]](list)
+    for row in rows:
+        if row.name in entries:
+            sharing[row.ours, row.figures[0]].append(row.name)
+    for names in sharing.values():
+        if len({entries[name].summary.ours for name in names}) > 1:
+            raise ValueError(f"the same work would have two figures. Measure it with `--only {' '.join(names)}`")
 
 
 def _headline(caption: Caption, cells: Line) -> tuple[str, ...]:

@@ -1,6 +1,7 @@
 """The statistics of a row, the saved results, and the published pages."""
 
 from dataclasses import replace
+from functools import partial
 from xml.etree import ElementTree as ET
 
 import pytest
@@ -14,7 +15,7 @@ MEASURED = Result(Series([100, 9_000, 600], [3, 1, 2]), Series([200, 300, 50], [
 
 
 def row(name, **more):
-    return Row(name, f"<{name}>", "txn/s", print, print, "Kafka", **more)
+    return Row(name, f"<{name}>", "txn/s", partial(print), print, "Kafka", **more)
 
 
 def captions(*names):
@@ -87,6 +88,19 @@ def test_headlines_of_two_runs_are_rejected_and_nothing_is_written(project):
         publish(project, sections, captions("a", "b"), Results("commit 2", "", "", False, {"a": MEASURED}))
 
     assert {path: path.read_bytes() for path in project.rglob("*.*")} == before
+
+
+def test_rows_that_share_a_side_are_published_only_if_they_were_measured_together(project):
+    shared = row("a")
+    sections = [Section("Broker", [shared, replace(shared, name="b")])]
+    publish(project, sections, {}, Results("commit 1", "", "", False, {"a": MEASURED, "b": MEASURED}))
+    before = (project / PAGE).read_text()
+
+    with pytest.raises(ValueError, match="--only a b"):
+        publish(project, sections, {}, Results("commit 1", "", "", False, {"a": Result(Series([1]), Series([4]))}))
+
+    assert before.count("| 600 |") == 2
+    assert (project / PAGE).read_text() == before
 
 
 def test_targets_are_published_beside_their_figures(project):
