@@ -97,10 +97,7 @@ class Transactions:
         return {**shape, "conc": self.producers, "maxver": version, "quick_retries": self.has_quick_retries}
 
     def __call__(self, address: str, seconds: float, **flags: object) -> Figures:
-        """Return the rate and the latencies.
-
-        The flag `pid` adds that process's processor time. With the flag `rate`, a late start counts as latency.
-        """
+        """Return the rate and the latencies. The flag `pid` adds that process's processor time."""
         unreachable = round(100_000 * (1 + seconds))
         report = loadgen("txn", address, **self.flags, **flags, n=unreachable, max=f"{seconds}s")
         return {
@@ -109,7 +106,6 @@ class Transactions:
             COMMIT_P99: report["commit_p99_ms"],
             LONGEST_WAIT: report["max_ms"],
             BROKER_US: report["broker_cpu_s"] * 1e6 / report["ops"],
-            LAG: report["p50_ms"] if "rate" in flags else 0,
         }
 
 

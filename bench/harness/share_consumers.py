@@ -2,7 +2,7 @@
 
 import multiprocessing
 import time
-from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
+from concurrent.futures import ProcessPoolExecutor
 from functools import partial
 from threading import Barrier
 from typing import Final
@@ -13,11 +13,7 @@ from bench.harness.librdkafka import WORKERS
 from bench.harness.loads import TIMEOUT_S, alter_config, client_settings, create_topic, delete_topic
 from bench.harness.rows import VALUE, Figures, MeasurementError
 
-JOB_MS: Final = 100
-
 _BACKLOG_PER_SECOND: Final = 400_000
-_SINGLE_JOBS_PER_SECOND: Final = 10_000
-_STRICT: Final = {"share.auto.offset.reset": "earliest", "share.acquire.mode": "record_limit"}
 _RECORD: Final = b"x" * 100
 _IDLE_S: Final = 1
 """A worker that gets no records for this long has reached the end of the backlog."""
@@ -43,52 +39,14 @@ def consume_shared(address: str, seconds: float, *, fails_one_in: int = 0) -> Fi
     return {VALUE: sum(counts) / max(durations_s)}
 
 
-def run_slow_jobs(address: str, seconds: float, *, workers: int) -> Figures:
-    """Finish jobs that share one producer batch, with the group's strict limit. They only wait, so threads will do."""
-    topic = create_topic(address)
-    alter_config(address, "group", topic, _STRICT)
-    job_count = workers * max(1, round(seconds * 1000 / JOB_MS))
-    _add_jobs(address, topic, workers + job_count)  # each worker takes one to join
-    with ThreadPoolExecutor(workers) as pool:
-        work = partial(_work, address, seconds=TIMEOUT_S, start=Barrier(workers), job_ms=JOB_MS)
-        counts, durations_s = zip(*pool.map(work, [topic] * workers), strict=True)
-    delete_topic(address, topic)
-    if sum(counts) != job_count:
-        raise MeasurementError(f"{sum(counts)} of {job_count} jobs ran")
-    return {VALUE: job_count / max(durations_s)}
-
-
-def take_single_jobs(address: str, seconds: float, *, batch_records: int) -> Figures:
-    """Accept one job at a time with the group's strict limit, from producer batches of up to this many jobs."""
-    topic = create_topic(address)
-    alter_config(address, "group", topic, _STRICT)
-    _add_jobs(address, topic, round(_SINGLE_JOBS_PER_SECOND * seconds), batch_records=batch_records)
-    count, duration_s = _work(address, topic, seconds=seconds, start=Barrier(1), job_ms=0)
-    delete_topic(address, topic)
-    return {VALUE: count / duration_s}
-
-
-def _add_jobs(address: str, topic: str, count: int, *, batch_records: int = 10_000) -> None:
-    batching = {"linger.ms": 1_000, "batch.num.messages": batch_records, "queue.buffering.max.messages": 0}
-    producer = Producer(client_settings(address) | batching)
-    for _ in range(count):
-        producer.produce(topic, _RECORD)
-    if producer.flush(TIMEOUT_S):
-        raise MeasurementError("the jobs were not delivered")
-
-
-def _work(
-    address: str, topic: str, *, seconds: float, start: Barrier, job_ms: int | None = None, fails_one_in: int = 0
-) -> tuple[int, float]:
-    """Return the number of accepted records, and the time until the last of them. With `job_ms`, a poll takes one."""
-    limit = {} if job_ms is None else {"max.poll.records": 1}
+def _work(address: str, topic: str, *, seconds: float, start: Barrier, fails_one_in: int) -> tuple[int, float]:
+    """Return the number of accepted records, and the time until the last of them."""
     mode = {"share.acknowledgement.mode": "explicit"} if fails_one_in else {}
-    work = partial(_fail_some, one_in=fails_one_in) if fails_one_in else partial(_accept_some, job_ms=job_ms)
-    join = work if fails_one_in else _accept_some
-    with ShareConsumer(client_settings(address) | {"group.id": topic} | limit | mode) as consumer:
+    work = partial(_fail_some, one_in=fails_one_in) if fails_one_in else _accept_some
+    with ShareConsumer(client_settings(address) | {"group.id": topic} | mode) as consumer:
         consumer.subscribe([topic])
         deadline = time.monotonic() + TIMEOUT_S
-        while not join(consumer):  # the join is not measured
+        while not work(consumer):  # the join is not measured
             if time.monotonic() > deadline:
                 raise MeasurementError("a worker got no records")
         start.wait(TIMEOUT_S)
@@ -117,12 +75,10 @@ def _fail_some(consumer: ShareConsumer, *, one_in: int) -> int:
     return accepted
 
 
-def _accept_some(consumer: ShareConsumer, job_ms: int | None = None) -> int:
+def _accept_some(consumer: ShareConsumer) -> int:
     messages = consumer.poll(_IDLE_S)
     if any(message.error() or message.delivery_count() != 1 for message in messages):
         raise MeasurementError("a record has an error, or was delivered twice")
-    if job_ms:
-        time.sleep(len(messages) * job_ms / 1000)
     if any(consumer.commit_sync().values()):
         raise MeasurementError("an acknowledgement failed")
     return len(messages)

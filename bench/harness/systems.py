@@ -86,18 +86,8 @@ def new_kafka(properties: Mapping[str, str] | None = None, java_options: Sequenc
 
 
 def in_memory_fake(session: Session) -> str:
-    """Start franz-go's fake broker, which neither stores nor replicates."""
-    return _start_fake(session)
-
-
-def durable_fake(session: Session) -> str:
-    """Start franz-go's fake broker with a data directory. Like exactlog, it syncs a write before it responds."""
-    return _start_fake(session, "-synced-dir", str(new_folder()))
-
-
-def _start_fake(session: Session, *flags: str) -> str:
-    """Return the fake's address. It exits when its input is closed."""
-    command = [str(build_go_program(PROJECT / "bench" / "programs" / "kfake")), *flags]
+    """Start franz-go's fake broker, which neither stores nor replicates. It exits when its input is closed."""
+    command = [str(build_go_program(PROJECT / "bench" / "programs" / "kfake"))]
     fake = session.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True))
     assert fake.stdout is not None
     return fake.stdout.readline().strip()

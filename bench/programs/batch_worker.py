@@ -1,7 +1,6 @@
 """Bills orders with one row and one invoice each: in batches, one at a time, with Quix Streams or by hand."""
 
 import json
-import logging
 import sys
 import time
 from contextlib import closing
@@ -16,33 +15,31 @@ from bench.programs.sql_processor_worker import connect
 from exactlog.eos import Processor
 
 _TABLE: Final = "CREATE TABLE invoices (id BIGINT PRIMARY KEY, customer TEXT, cents BIGINT)"
+_INSERT: Final = "INSERT INTO invoices VALUES (%s, %s, %s)"
 _UNNEST: Final = "INSERT INTO invoices SELECT * FROM unnest(%b::bigint[], %b::text[], %b::bigint[])"
 _COMMIT_RECORDS: Final = 10 * BATCH_RECORDS
 """The most orders that a batch handler commits together. The peers get the same limit."""
 
 
 class Billing:
-    """The work of every side. The clocks run from the order after the `untimed` ones to the last order."""
+    """The work of every side. The clock runs from the order after the first `BATCH_RECORDS` to the last."""
 
-    def __init__(self, url: str, target: str, *, untimed: int) -> None:
+    def __init__(self, url: str, target: str) -> None:
         self.url = url
         self.target = target
         self.calls = 0
-        self.began = self.ended = self.cpu_began = 0.0
-        self._untimed = untimed
-        self._insert = "INSERT INTO invoices VALUES (?, ?, ?)".replace("?", "?" if url.startswith("sqlite") else "%s")
+        self.began = self.ended = 0.0
 
     def invoice(self, order: dict[str, Any]) -> dict[str, Any]:
         self.ended = time.perf_counter()
-        if self.calls == self._untimed:
-            self.began, self.cpu_began = self.ended, time.process_time()
+        if self.calls == BATCH_RECORDS:
+            self.began = self.ended
         self.calls += 1
         return {"id": order["id"], "customer": order["customer"], "cents": order["quantity"] * order["unit_cents"]}
 
     def one(self, order: Any, transaction: Any) -> None:
         invoice = self.invoice(json.loads(order.value()))
-        if self.url:
-            transaction.db.execute(self._insert, tuple(invoice.values()))
+        transaction.db.execute(_INSERT, tuple(invoice.values()))
         transaction.send(self.target, json.dumps(invoice), key=order.key())
 
     def many(self, form: str, orders: list[Any], db: Any, send: Any) -> None:
@@ -53,27 +50,19 @@ class Billing:
                     copy.write_row(tuple(invoice.values()))
         elif form == "unnest":
             db.execute(_UNNEST, [[invoice[column] for invoice in invoices] for column in ("id", "customer", "cents")])
-        elif self.url:
-            db.cursor().executemany(self._insert, [tuple(invoice.values()) for invoice in invoices])
+        else:
+            db.cursor().executemany(_INSERT, [tuple(invoice.values()) for invoice in invoices])
         for order, invoice in zip(orders, invoices, strict=True):
             send(self.target, json.dumps(invoice), key=order.key())
 
 
-def with_processor(form: str, billing: Billing, address: str, source: str, live_count: int | None) -> None:
-    def one(order: Any, transaction: Any) -> None:
-        billing.one(order, transaction)
-        if billing.calls == live_count:
-            processor.stop()
-
+def with_processor(form: str, billing: Billing, address: str, source: str) -> None:
     def many(orders: list[Any], transaction: Any) -> None:
-        billing.many(form, orders, transaction.db if billing.url else None, transaction.send)
-        if billing.calls == live_count:
-            processor.stop()
+        billing.many(form, orders, transaction.db, transaction.send)
 
-    options: dict[str, Any] = {"handle": one} if form == "handle" else {"handle_batch": many}
-    options |= {"database": billing.url or None, "dead_letter_topic": "failed", "retries": 0}
-    processor = Processor({"bootstrap.servers": address, **SETTINGS}, group=billing.target, topics=[source], **options)
-    processor.run(follow=live_count is not None)
+    handler: dict[str, Any] = {"handle": billing.one} if form == "handle" else {"handle_batch": many}
+    kafka = {"bootstrap.servers": address, **SETTINGS}
+    Processor(kafka, group=billing.target, topics=[source], database=billing.url, **handler).run(follow=False)
 
 
 def by_hand(form: str, billing: Billing, address: str, source: str, count: int) -> None:
@@ -120,28 +109,23 @@ def with_quix(billing: Billing, address: str, source: str, count: int) -> None:
 
 
 def main() -> None:
-    url, side, arrival, total, address, source, target, good = sys.argv[1:]
+    url, side, address, source, target, total = sys.argv[1:]
     count = int(total)
-    untimed = count // 2 if arrival == "live" else BATCH_RECORDS  # live orders pile up while the worker starts
-    billing = Billing(url, target, untimed=untimed)
-    logging.disable(logging.ERROR)  # each bad order logs its traceback
-    if url:
-        with closing(connect(url)) as db:
-            db.execute(_TABLE)
-            db.commit()
+    billing = Billing(url, target)
+    with closing(connect(url)) as db:
+        db.execute(_TABLE)
+        db.commit()
     if side == "quix":
         with_quix(billing, address, source, count)
     elif side.startswith("by-hand-"):
         by_hand(side.removeprefix("by-hand-"), billing, address, source, count)
     else:
-        with_processor(side, billing, address, source, count if arrival == "live" else None)
-    cpu_us = (time.process_time() - billing.cpu_began) * 1e6 / (count - untimed)
-    if url:
-        with closing(connect(url)) as db:
-            if db.execute("SELECT count(*) FROM invoices").fetchone() != (int(good),):
-                sys.exit("some orders have no row")
-    rate = (count - untimed) / (billing.ended - billing.began)
-    print(json.dumps({"value": rate, "cpu_us": cpu_us, "peak_mb": peak_mb()}))
+        with_processor(side, billing, address, source)
+    with closing(connect(url)) as db:
+        if db.execute("SELECT count(*) FROM invoices").fetchone() != (count,):
+            sys.exit("some orders have no row")
+    rate = (count - BATCH_RECORDS) / (billing.ended - billing.began)
+    print(json.dumps({"value": rate, "peak_mb": peak_mb()}))
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""A test of an application, on the test broker and on librdkafka's mock cluster; and the cost of `reset`."""
+"""A test of an application, on the test broker and on librdkafka's mock cluster."""
 
 import statistics
 from collections.abc import Callable
@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from confluent_kafka import Consumer, Producer
 
-from bench.harness.rows import VALUE, MeasurementError, Row, Run, Session, Side, latencies_ms
+from bench.harness.rows import VALUE, MeasurementError, Row, Side, latencies_ms
 from exactlog.testing import Broker
 
 TIMEOUT_S: Final = 30
@@ -38,21 +38,6 @@ def _on_mock() -> None:
     _two_groups(f"{broker.host}:{broker.port}")
 
 
-def _new_broker() -> None:
-    with Broker() as broker:
-        broker.produce("orders", b"order-1")
-
-
-def _reset(session: Session) -> Run:
-    broker = session.enter_context(Broker())
-
-    def use_and_reset() -> None:
-        broker.produce("orders", b"order-1")
-        broker.reset()
-
-    return _timed(use_and_reset)(session)
-
-
 def _timed(work: Callable[[], None]) -> Side:
     return lambda _: lambda seconds: {VALUE: statistics.median(latencies_ms(work, seconds))}
 
@@ -66,5 +51,4 @@ ROWS: Final = (
         _timed(_on_mock),
         "librdkafka's mock, which delays each new group by 3 s",
     ),
-    Row("fixture-reset", "Write a record and reset the test broker", "ms", _reset, _timed(_new_broker), "A new broker"),
 )

@@ -152,7 +152,17 @@ def _requests(session: Session) -> Run:
 def _requests_row(step: str, work: str) -> Row:
     figures = (f"{step}-old", f"{step}-young")
     name = f"backup-requests-{step}"
-    return Row(name, f"{work}, 60,000 cuts", "requests", _requests, _requests, "600 cuts", figures, rounds_max=1)
+    return Row(
+        name,
+        f"{work}, 60,000 cuts",
+        "requests",
+        _requests,
+        _requests,
+        "600 cuts",
+        figures,
+        is_default=False,
+        rounds_max=1,
+    )
 
 
 def _rate_row(name: str, producers: str, load: Transactions, *, is_default: bool) -> Row:
@@ -164,7 +174,9 @@ def _rate_row(name: str, producers: str, load: Transactions, *, is_default: bool
 
 def _memory_row(command: str) -> Row:
     work, figures = f"Peak memory of `backup {command}`, 1 GiB", (f"{command}-large", f"{command}-small")
-    return Row(f"backup-memory-{command}", work, "MB", _peaks, _peaks, "256 MiB", figures, rounds_max=1)
+    return Row(
+        f"backup-memory-{command}", work, "MB", _peaks, _peaks, "256 MiB", figures, is_default=False, rounds_max=1
+    )
 
 
 ROWS: Final = (
@@ -191,6 +203,7 @@ ROWS: Final = (
         "256 MiB",
         ("archive-large", "archive-small"),
         rounds_max=1,
+        is_default=False,
     ),
     _requests_row("startup", "Startup until the first cut"),
     _requests_row("pruning", "A pruning pass"),

@@ -30,11 +30,10 @@ from bench.harness.loads import (
     produce_paced,
 )
 from bench.harness.rows import BEST, VALUE, Figures, Row, Run, Session, Side
-from bench.harness.share_consumers import JOB_MS, consume_shared, run_slow_jobs, take_single_jobs
+from bench.harness.share_consumers import consume_shared
 from bench.harness.systems import (
     KAFKA,
     UNSYNCED,
-    durable_fake,
     exactlog,
     in_memory_fake,
     new_kafka,
@@ -154,28 +153,6 @@ def _many_producers(protocol: int, work: str) -> Row:
     return Row(f"{name}-default", work, "txn/s", ours, peer, f"{KAFKA}, no sync, best round")
 
 
-@cache
-def _at_half_load(session: Session) -> Load:
-    """Return many producers at half of the rate that exactlog reaches. All sides get the same rate."""
-    load = MANY_PRODUCERS[2]
-    at_full_load = on(exactlog(), load)(session)
-    rate = max(1, round(at_full_load(_MANY.round_s(session.options))[VALUE] / 2))
-    session.remarks.append(f"In `txn-commit-paced-*`, the clients started {rate:,} transactions a second.")
-    return partial(load, rate=rate)
-
-
-def _paced_rows(name: str, work: str) -> Iterator[Row]:
-    def ours(session: Session) -> Run:
-        return on(exactlog(), _at_half_load(session))(session)
-
-    def peer(session: Session, *, is_synced: bool) -> Run:
-        return _on_kafka(name, _at_half_load(session), is_synced=is_synced)(session)
-
-    for suffix, peer_name in _PEER_NAMES.items():
-        side = partial(peer, is_synced=suffix == "synced")
-        yield Row(f"{name}-{suffix}", work, "ms", ours, side, peer_name, figures=(COMMIT_P99, COMMIT_P99))
-
-
 _CLIENTS: Final = "200 franz-go clients with quick retries"
 _MANY: Final = _many_producers(2, f"Transactions, {_CLIENTS}")
 _MEDIANS: Final = replace(_MANY, peer_name=f"{KAFKA}, no sync")
@@ -195,20 +172,10 @@ ROWS: Final = (
     ),
     replace(_MANY, name="txn-fake", peer=on(in_memory_fake, MANY_PRODUCERS[2]), peer_name="franz-go's in-memory fake"),
     replace(
-        _MANY, name="txn-fake-synced", peer=on(durable_fake, MANY_PRODUCERS[2]), peer_name="franz-go's fake with syncs"
-    ),
-    replace(
         _MANY,
         name="txn-interpreted",
         work=f"{_MANY.work}, plain `pip install`",
         ours=on(plain_installation, MANY_PRODUCERS[2]),
-    ),
-    *_paced_rows("txn-commit-paced", f"Commit P99 at half of exactlog's highest rate, {_CLIENTS}"),
-    Row(
-        "txn-capacity",
-        "The broker's capacity: bare transactions of 200 producers over four shared clients",
-        "txn/s",
-        on(exactlog(), Transactions(200, 50, is_raw=True)),
     ),
     _many_producers(1, f"{_MANY.work}, protocol 1"),
     *_rows("txn-one", "Transactions, one franz-go client", "txn/s", ONE_CLIENT),
@@ -261,22 +228,6 @@ ROWS: Final = (
         _on_kafka("requests", single_produce, is_synced=False),
         f"{KAFKA}, no sync",
         is_default=False,
-    ),
-    Row(
-        "share-slow-jobs",
-        f"Jobs of {JOB_MS} ms with the strict record limit, {WORKERS} share consumers",
-        "jobs/s",
-        on(exactlog(), partial(run_slow_jobs, workers=WORKERS)),
-        on(exactlog(), partial(run_slow_jobs, workers=1)),
-        "One share consumer",
-    ),
-    Row(
-        "share-single-jobs",
-        "One job for each poll with the strict record limit, from batches of 1 MB",
-        "jobs/s",
-        on(exactlog(), partial(take_single_jobs, batch_records=10_000)),
-        on(exactlog(), partial(take_single_jobs, batch_records=5)),
-        "Batches of 5 jobs",
     ),
     # These rows delete large topics. exactlog removes the files a minute later, which would disturb the other rows.
     *_rows(

@@ -142,5 +142,6 @@ ROWS: Final = (
         partial(_longest_write, _kafka),
         f"{KAFKA}, no sync",
         timeout_s=600,
+        is_default=False,
     ),
 )

@@ -1,4 +1,4 @@
-"""A cluster of three members on one machine: topic creation, transactions and failover."""
+"""A cluster of three members on one machine: transactions and failover."""
 
 import itertools
 import os
@@ -7,8 +7,8 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager
 from functools import cache, partial
 from pathlib import Path
 from typing import Final
@@ -22,8 +22,8 @@ from bench.harness.loads import (
     on,
     open_transactions,
 )
-from bench.harness.rows import VALUE, Figures, MeasurementError, Row, Run, Session, Side, seconds_of
-from bench.harness.systems import KAFKA_HEAP, exactlog, new_broker, new_folder
+from bench.harness.rows import VALUE, Figures, MeasurementError, Row, Run, Session, Side
+from bench.harness.systems import KAFKA_HEAP, exactlog, new_folder
 from demo.etcd import Etcd, find_etcd, three_etcd_members
 from demo.served_cluster import HANDOVER, NODE_IDS, ServedCluster
 from tests.peers import PROJECT
@@ -204,29 +204,6 @@ def _open_rows() -> Iterator[Row]:
         yield Row(f"cluster-open-{client}", work, "s", side, figures=(client, client))
 
 
-@contextmanager
-def _new_cluster(_: Session) -> Iterator[str]:
-    with three_members() as cluster:
-        yield cluster.bootstrap_servers
-
-
-@contextmanager
-def _new_node(session: Session) -> Iterator[str]:
-    with new_broker(session) as broker:
-        yield broker.address
-        broker.kill()  # as the members are
-
-
-def _creation(start: Callable[[Session], AbstractContextManager[str]]) -> Side:
-    def run(session: Session, _seconds: float) -> Figures:
-        with start(session) as address:
-            create_topic(address)
-            os.sync()
-            return {VALUE: seconds_of(lambda: create_topic(address, partitions=session.size(3_000, quick=30)))}
-
-    return lambda session: partial(run, session)
-
-
 def _three_kafka_brokers(session: Session) -> str:
     nodes = session.enter_context(three_broker_cluster(heap=KAFKA_HEAP))
     address = ",".join(node.bootstrap_servers for node in nodes.values())
@@ -245,15 +222,6 @@ def _throughput_row(name: str, producers: str, load: Transactions) -> Row:
 
 # The clients of the failover rows keep committing until the session ends, so those rows are the last.
 ROWS: Final = (
-    Row(
-        "cluster-create",
-        "Create 3,000 partitions on three members",
-        "s",
-        _creation(_new_cluster),
-        _creation(_new_node),
-        SINGLE,
-        rounds_max=2,
-    ),
     *_open_rows(),
     _throughput_row("many", "200 franz-go clients on ten partitions", Transactions(200, 10)),
     _throughput_row("one", "one franz-go client", ONE_CLIENT),
@@ -272,6 +240,7 @@ ROWS: Final = (
         "s",
         lambda session: partial(_lose_machines, session),
         rounds_max=1,
+        is_default=False,
     ),
     *_failover_rows("kill", signal.SIGKILL),
     *_failover_rows("freeze", signal.SIGSTOP),

@@ -1,24 +1,22 @@
-"""The processor time of compaction, its effect on commit latency, and a long check that the broker stays flat."""
+"""A long check that disk use, files and memory stay flat under compaction and retention."""
 
 import os
 import sys
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from functools import cache, partial
-from itertools import takewhile
+from functools import partial
 from pathlib import Path
 from random import Random
 from typing import Final, NamedTuple
 
 from confluent_kafka import KafkaError, Producer
 
-from bench.harness.loads import TIMEOUT_S, alter_config, client_settings, create_topic
-from bench.harness.rows import VALUE, Figures, MeasurementError, Row, Run, Session, p99, seconds_of
-from bench.harness.systems import new_broker, new_folder, processor_ms
+from bench.harness.loads import TIMEOUT_S, client_settings, create_topic
+from bench.harness.rows import VALUE, Figures, MeasurementError, Row, Session
+from bench.harness.systems import new_broker, new_folder
 from demo.served_broker import ServedBroker
 from tests.peers.probe import resident_mb
-from tests.support.waiting import wait_until
 
 PAYLOAD = b"v" * 100
 
@@ -32,9 +30,6 @@ FLAT_SETTINGS = {
     "retention.check.interval.ms": 5_000,
     "log.cleaner.backoff.ms": 5_000,
 }
-
-RECORDS_PER_KEY = 5
-COMMITS_PER_SECOND = 200
 
 
 class Usage(NamedTuple):
@@ -68,11 +63,6 @@ def _start(session: Session, settings: Mapping[str, int]) -> tuple[ServedBroker,
     return session.enter_context(new_broker(session, *options, data=data)), data
 
 
-@cache
-def _backlog_broker(session: Session) -> tuple[ServedBroker, Path]:
-    return _start(session, {"segment.bytes": 16 * 1024 * 1024, "log.cleaner.backoff.ms": 50})
-
-
 def ticks(per_second: float) -> Iterator[int]:
     """Count upwards at a fixed rate."""
     began, number = time.monotonic(), 0
@@ -80,63 +70,6 @@ def ticks(per_second: float) -> Iterator[int]:
         time.sleep(max(0, began + number / per_second - time.monotonic()))
         yield number
         number += 1
-
-
-def _write_backlog(session: Session) -> str:
-    """Fill a new topic, and return its name."""
-    address, count, chance = _backlog_broker(session)[0].address, session.records(1_000_000, quick=100_000), Random(0)
-    topic, loader = create_topic(address), Writer(address, linger_ms=50)
-    for number in range(count):
-        loader.write(topic, chance.randrange(count // RECORDS_PER_KEY + 1))
-        if number % 10_000 == 0:
-            loader.flush()
-    loader.flush()
-    return topic
-
-
-def _start_compacting(session: Session, topic: str) -> Callable[[], bool]:
-    """Return a function that reports whether the pass has ended. A pass writes its new segments' indexes last."""
-    broker, data = _backlog_broker(session)
-    alter_config(broker.address, "topic", topic, {"cleanup.policy": "compact", "max.compaction.lag.ms": "1"})
-    return (data / f"topic={topic}-part=0" / f"{0:020d}.g1.index").exists
-
-
-def _cost(session: Session) -> Run:
-    """Each round measures the broker's processor time for accepting a backlog, and then for compacting it."""
-    pid = _backlog_broker(session)[0].ready["pid"]
-
-    def run(_seconds: float) -> Figures:
-        began_ms = processor_ms(pid)
-        topic = _write_backlog(session)
-        accepted_ms = processor_ms(pid)
-        wait_until(_start_compacting(session, topic), timeout_s=TIMEOUT_S)
-        return {VALUE: processor_ms(pid) - accepted_ms, "ingest": accepted_ms - began_ms}
-
-    return run
-
-
-def _latency(session: Session) -> Run:
-    """Each round times single-record commits while a backlog is compacted, and then as many with an idle cleaner."""
-    address = _backlog_broker(session)[0].address
-    timed, writer = create_topic(address), Writer(address, linger_ms=0)
-
-    def commit() -> None:
-        writer.write(timed, 0)
-        writer.flush()
-
-    def commits_ms(is_enough: Callable[[int], bool]) -> list[float]:
-        counts = takewhile(lambda count: count == 0 or not is_enough(count), ticks(COMMITS_PER_SECOND))
-        return [1000 * seconds_of(commit) for _ in counts]
-
-    def run(_seconds: float) -> Figures:
-        topic = _write_backlog(session)
-        os.sync()  # so that neither figure includes the write-back of the backlog
-        has_ended = _start_compacting(session, topic)
-        busy = commits_ms(lambda _: has_ended())
-        return {VALUE: p99(busy), "idle": p99(commits_ms(lambda count: count >= len(busy)))}
-
-    commits_ms(lambda count: count >= COMMITS_PER_SECOND * session.brief_s)
-    return run
 
 
 def _flat(session: Session, _seconds: float) -> Figures:
@@ -182,26 +115,6 @@ def _usage(data: Path, pid: int) -> Usage:
 
 ROWS: Final = (
     Row(
-        "compaction-cost",
-        "Processor time to compact a million records",
-        "ms",
-        _cost,
-        _cost,
-        "Accepting them",
-        (VALUE, "ingest"),
-        rounds_max=2,
-    ),
-    Row(
-        "compaction-latency",
-        "Commit P99 during a compaction",
-        "ms",
-        _latency,
-        _latency,
-        "No compaction",
-        (VALUE, "idle"),
-        rounds_max=2,
-    ),
-    Row(
         "compaction-flat",
         "Disk use after ten minutes of compaction and retention",
         "MB",
@@ -211,6 +124,3 @@ ROWS: Final = (
         timeout_s=0,
     ),
 )
-
-if __name__ == "__main__":  # the argument `flat` is short for `python -m bench --only compaction-flat`
-    os.execv(sys.executable, [sys.executable, "-m", "bench", "--among", "compaction", "--only", *sys.argv[1:]])

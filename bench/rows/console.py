@@ -198,12 +198,28 @@ def _chart_memory(index: int, session: Session) -> Run:
 
 def _page_row(name: str, path: str) -> Row:
     large, small = (partial(_page, path, is_large=is_large) for is_large in (True, False))
-    return Row(f"console-{name}", f"The console's first page of {name}", "ms", large, small, "A tenth of the size")
+    return Row(
+        f"console-{name}",
+        f"The console's first page of {name}",
+        "ms",
+        large,
+        small,
+        "A tenth of the size",
+        is_default=False,
+    )
 
 
 def _search_row(name: str, work: str, query: str, match_count: int) -> Row:
     ours = partial(_commits_during_search, "orders", query, match_count)
-    return Row(f"console-search-{name}", f"Commit P99 during a search {work}", "ms", ours, _commits, "No search")
+    return Row(
+        f"console-search-{name}",
+        f"Commit P99 during a search {work}",
+        "ms",
+        ours,
+        _commits,
+        "No search",
+        is_default=False,
+    )
 
 
 ROWS: Final = (
@@ -216,6 +232,7 @@ ROWS: Final = (
         partial(_groups_page, is_large=True),
         partial(_groups_page, is_large=False),
         "500 groups",
+        is_default=False,
     ),
     _search_row("text", "for rare text", "contains=order-0000007", 1),
     _search_row("decoding", "that decodes every record", "until=1", 0),
@@ -227,6 +244,7 @@ ROWS: Final = (
         _commits,
         "No search",
         rounds_max=3,
+        is_default=False,
     ),
     Row(
         "console-charts",
@@ -236,5 +254,6 @@ ROWS: Final = (
         partial(_chart_memory, 0),
         "After a minute",
         rounds_max=1,
+        is_default=False,
     ),
 )

@@ -106,7 +106,7 @@ _FIGURES: Final = (
 
 ROWS: Final = (
     *(
-        Row(f"crowd-{name}", work, unit, _OURS[measure], figures=(key, key), rounds_max=1)
+        Row(f"crowd-{name}", work, unit, _OURS[measure], figures=(key, key), is_default=False, rounds_max=1)
         for name, work, unit, measure, key in _FIGURES
     ),
     *(

@@ -185,7 +185,7 @@ ROWS: Final = tuple(
         side,
         "With all checkpoints",
         figures=(VALUE, "all"),
-        is_default=name == "default",  # The other needs 600,000 files.
+        is_default=False,
         rounds_max=1,
         timeout_s=1800,
     )

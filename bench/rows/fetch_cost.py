@@ -96,7 +96,7 @@ def _peaks(read: Reader, session: Session) -> Run:
 def _memory_row(name: str, work: str, read: Reader) -> Row:
     side = partial(_peaks, read)
     description = f"Peak memory in {work} of 2 GB"
-    return Row(name, description, "MB", side, side, "Its first tenth", (VALUE, "tenth"), rounds_max=1)
+    return Row(name, description, "MB", side, side, "Its first tenth", (VALUE, "tenth"), is_default=False, rounds_max=1)
 
 
 ROWS: Final = (
@@ -107,6 +107,7 @@ ROWS: Final = (
         partial(_time_per_record, PARTITIONS),
         partial(_time_per_record, 1),
         "None idle",
+        is_default=False,
     ),
     _memory_row("memory-replay", "a cold replay", _replay),
     _memory_row("memory-share", "a share read", _share),

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from bench.harness.loads import KIB, loadgen, open_transactions
 from bench.harness.rows import VALUE, Figures, Row, Session, Side
-from bench.harness.systems import KAFKA, WITH_HTTP, new_broker, new_kafka
+from bench.harness.systems import KAFKA, new_broker, new_kafka
 from tests.peers.probe import resident_mb, wait_for_metadata
 
 SETTLE_S: Final = 1
@@ -27,7 +27,7 @@ Start = Callable[[Session], AbstractContextManager[Process]]
 
 
 @contextmanager
-def _exactlog(session: Session, options: tuple[str, ...] = ()) -> Iterator[Process]:
+def _exactlog(session: Session) -> Iterator[Process]:
     def start_ms() -> int:
         return wait_for_metadata(broker.port, pid=broker.ready["pid"]).metadata_ms
 
@@ -36,7 +36,7 @@ def _exactlog(session: Session, options: tuple[str, ...] = ()) -> Iterator[Proce
         broker.start()
         return start_ms()
 
-    with new_broker(session, *options) as broker:
+    with new_broker(session) as broker:
         yield Process(broker.address, broker.ready["pid"], start_ms(), kill_and_restart_ms)
 
 
@@ -80,12 +80,10 @@ def _sides(measure: Callable[[Session, Process], Figures]) -> tuple[Side, Side]:
 
 
 _OURS, _PEER = _sides(_idle)
-_WITH_HTTP = _side(partial(_exactlog, options=WITH_HTTP), _idle)
 
 ROWS: Final = (
     Row("startup", "Start to the first Metadata response", "ms", _OURS, _PEER, KAFKA, ("start_ms", "start_ms")),
     Row("memory-idle", "Idle memory", "MB", _OURS, _PEER, KAFKA),
-    Row("memory-http", "Idle memory with HTTP", "MB", _WITH_HTTP, _OURS, "Without HTTP"),
     Row(
         "memory-open",
         "Memory with 10,000 open transactions over four shared clients",

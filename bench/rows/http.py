@@ -10,7 +10,6 @@ import socket
 import time
 from collections.abc import Callable
 from contextlib import ExitStack
-from functools import partial
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -90,12 +89,12 @@ def single_produce(address: str, seconds: float) -> Figures:
     return _checked(address, topic, *_load(port, kafka_request(topic), is_kafka_response, seconds))
 
 
-def _posts(route: str, session: Session) -> Run:
+def _posts(session: Session) -> Run:
     port = urlsplit(shared_broker(session, *WITH_HTTP).ready["http_url"]).port
 
     def post(address: str, seconds: float) -> Figures:
         topic = create_topic(address)
-        request = http_request(f"/api/v1/topics/{topic}/{route}")
+        request = http_request(f"/api/v1/topics/{topic}/records")
         return _checked(address, topic, *_load(port, request, is_http_response, seconds))
 
     return on(exactlog(*WITH_HTTP), post)(session)
@@ -103,14 +102,6 @@ def _posts(route: str, session: Session) -> Run:
 
 _PEER: Final = on(exactlog(*WITH_HTTP), single_produce)
 
-ROWS: Final = tuple(
-    Row(
-        f"http-{name}",
-        f"`POST .../{name}`, one record",
-        "appends/s",
-        partial(_posts, route),
-        _PEER,
-        "Bare Produce requests",
-    )
-    for name, route in (("records", "records"), ("batch", "partitions/0/batch"))
+ROWS: Final = (
+    Row("http-records", "`POST .../records`, one record", "appends/s", _posts, _PEER, "Bare Produce requests"),
 )

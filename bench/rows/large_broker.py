@@ -136,5 +136,6 @@ ROWS: Final = (
         "ms",
         lambda session: partial(_longest_wait, session),
         rounds_max=1,
+        is_default=False,
     ),
 )

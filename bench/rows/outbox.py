@@ -171,6 +171,7 @@ ROWS: Final = (
         "Behind 100,000 rows",
         figures=("peak_mb", "peak_mb"),
         rounds_max=1,
+        is_default=False,
     ),
     Row(
         "outbox-latency",

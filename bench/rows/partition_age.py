@@ -106,6 +106,7 @@ ROWS: Final = tuple(
         _young,
         f"{YOUNG_VERSIONS:,} versions",
         (figure, figure),
+        is_default=False,
         timeout_s=1800,
     )
     for figure, work, unit in (

@@ -105,7 +105,7 @@ def _live(side: str) -> Side:
 
 
 @cache
-def _merging(topics: int, partitions: int) -> Side:
+def _merging(topics: int, partitions: int = 48) -> Side:
     """Spread a backlog over this many topics and partitions in all, so that their records alternate in time."""
 
     def prepare(session: Session) -> Run:
@@ -176,18 +176,17 @@ ROWS: Final = (
     ),
     *(
         Row(
-            f"processor-merge-{partitions}-{name}",
-            f"{work} of Processor with an empty handler, behind two topics with {partitions} partitions in all",
+            f"processor-merge-{name}",
+            f"{work} of Processor with an empty handler, behind two topics with 48 partitions in all",
             unit,
-            _merging(2, partitions),
-            _merging(1, partitions),
+            _merging(2),
+            _merging(1),
             "One topic, which is not merged",
             figures=(figure, figure),
         )
-        for partitions, name, work, unit, figure in [
-            (2, "time", "Time for a record", "µs", "record_us"),
-            (48, "time", "Time for a record", "µs", "record_us"),
-            (48, "memory", "Peak memory", "MB", "peak_mb"),
+        for name, work, unit, figure in [
+            ("time", "Time for a record", "µs", "record_us"),
+            ("memory", "Peak memory", "MB", "peak_mb"),
         ]
     ),
     Row(
@@ -207,6 +206,7 @@ ROWS: Final = (
         _PROCESSOR,
         "A tenth of the backlog",
         figures=("peak_mb", "peak_mb"),
+        is_default=False,
     ),
     Row(
         "processor-postgresql",
@@ -234,11 +234,19 @@ ROWS: Final = (
             "A tenth of the backlog",
             figures=(figure, figure),
             rounds_max=1,
+            is_default=False,
         )
         for name, work, unit, figure in [
             ("memory", "Peak memory", "MB", "peak_mb"),
             ("state", "Largest stored state", "kB", "state_kb"),
         ]
     ),
-    Row("sweep", "The slowest case of a fault sweep, with a session timeout of 10 s", "s", _slowest_case, rounds_max=1),
+    Row(
+        "sweep",
+        "The slowest case of a fault sweep, with a session timeout of 10 s",
+        "s",
+        _slowest_case,
+        rounds_max=1,
+        is_default=False,
+    ),
 )

@@ -1,18 +1,12 @@
 """Saves of new aggregates with `Application.save`, compared with the SQLite module of the `eventsourcing` library.
 
-Each round starts on a new log and store. As a program, this module is one worker process: `python -m bench.rows.saves
-SECONDS`, with the application's variables in its environment. It prints a line when it is ready, starts when it reads a
-line, and then prints the latency of each save.
+Each round starts on a new log and store.
 """
 
-import json
-import os
-import subprocess
-import sys
 import time
 from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, nullcontext
+from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
 from functools import partial
 from itertools import chain
 from typing import Final
@@ -23,7 +17,6 @@ from eventsourcing.domain import Aggregate
 
 from bench.harness.rows import P99, VALUE, Figures, MeasurementError, Row, Session, Side, latencies_ms, p99
 from bench.harness.systems import new_broker, new_folder
-from tests.peers import PROJECT
 
 WARM_UP_SAVES: Final = 20
 
@@ -61,36 +54,6 @@ def _in_threads(threads: int, env: Environment, seconds: float) -> Figures:
         latencies = list(chain.from_iterable(of_threads))
         elapsed = time.monotonic() - began
         _check_recorded(application, WARM_UP_SAVES + len(latencies))
-    return {VALUE: len(latencies) / elapsed, P99: p99(latencies)}
-
-
-def _in_processes(processes: int, env: Environment, seconds: float) -> Figures:
-    """Save from worker processes that share one log and one store."""
-    with ExitStack() as stack:
-        workers = []
-        for _ in range(processes):
-            worker = subprocess.Popen(
-                [sys.executable, "-m", "bench.rows.saves", str(seconds)],
-                stdin=subprocess.PIPE,
-                stdout=subprocess.PIPE,
-                cwd=PROJECT,
-                env={**os.environ, **env},
-            )
-            stack.enter_context(worker)
-            stack.callback(worker.kill)
-            assert worker.stdin is not None
-            assert worker.stdout is not None
-            if not worker.stdout.readline():
-                raise MeasurementError("a worker did not start")
-            workers.append((worker.stdin, worker.stdout))
-        began = time.monotonic()
-        for stdin, _ in workers:
-            stdin.write(b"\n")
-            stdin.flush()
-        latencies = [each for _, stdout in workers for each in json.loads(stdout.readline())]
-        elapsed = time.monotonic() - began
-    with closing(Application[UUID](env={**env, "EXACTLOG_REPLICATE": "n"})) as application:
-        _check_recorded(application, processes * WARM_UP_SAVES + len(latencies))
     return {VALUE: len(latencies) / elapsed, P99: p99(latencies)}
 
 
@@ -139,23 +102,4 @@ ROWS: Final = (
     _row("embedded", "one thread, embedded", _side(_embedded, _ONE), _ONE_ON_SQLITE),
     _row("served", "one thread, served", _side(_served, _ONE), _ONE_ON_SQLITE),
     _row("threads", "50 threads, embedded", _side(_embedded, _FIFTY), _side(_sqlite, _FIFTY)),
-    _row(
-        "workers",
-        "four processes, served",
-        _side(_served, partial(_in_processes, 4)),
-        _side(_served, partial(_in_processes, 1)),
-        "One process",
-    ),
 )
-
-
-def main() -> None:
-    with closing(_started({})) as application:
-        print(flush=True)
-        sys.stdin.readline()
-        print(json.dumps(_save_for(application, float(sys.argv[1]))), flush=True)
-        sys.stdin.readline()  # its replicator keeps working until every worker has finished
-
-
-if __name__ == "__main__":
-    main()

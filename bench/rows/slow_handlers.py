@@ -3,7 +3,6 @@
 from collections.abc import Callable
 from functools import cache
 from random import Random
-from statistics import mean
 from typing import Final
 
 from bench.harness.rows import VALUE, Row, Run, Session, Side
@@ -19,10 +18,6 @@ _Waits = Callable[[int], float]
 
 def _even(_number: int) -> float:
     return 0.1
-
-
-def _uneven(number: int) -> float:
-    return 0.1 if number % 100 else 2.0
 
 
 def _stuck(number: int) -> float:
@@ -47,31 +42,26 @@ def _waiting(kind: str, partitions: int, waits: _Waits = _even, orders: int = _O
     return prepare
 
 
-def _limit(waits: _Waits) -> Side:
-    """Compute the rate at which every place is always busy."""
-    return lambda _session: lambda _seconds: {VALUE: CONCURRENCY / mean(map(waits, range(_ORDERS)))}
+def _limit(_session: Session) -> Run:
+    """Compute the rate at which 100 calls are always in progress."""
+    return lambda _seconds: {VALUE: CONCURRENCY / _even(0)}
 
 
-_ASYNC_ON_EIGHT: Final = _waiting("async", 8)
 _WORK: Final = "Processor with `concurrency=100`, whose calls wait 100 ms"
 ROWS: Final = (
-    *(
-        Row(
-            f"slow-handler-{name}", f"{_WORK}: {work}", "records/s", side, _limit(waits), "100 divided by the mean wait"
-        )
-        for name, work, side, waits in [
-            ("plain-1", "threads, one partition", _waiting("plain", 1), _even),
-            ("plain-8", "threads, eight partitions", _waiting("plain", 8), _even),
-            ("uneven", "tasks, eight partitions, and 2 s for one call in 100", _waiting("async", 8, _uneven), _uneven),
-            ("async-1", "tasks, one partition", _waiting("async", 1), _even),
-            ("async-8", "tasks, eight partitions", _ASYNC_ON_EIGHT, _even),
-        ]
+    Row(
+        "slow-handler-threads",
+        f"{_WORK}: threads, eight partitions",
+        "records/s",
+        _waiting("plain", 8),
+        _limit,
+        "100 divided by the wait",
     ),
     Row(
         "slow-handler-faststream",
         f"{_WORK}: tasks, eight partitions",
         "records/s",
-        _ASYNC_ON_EIGHT,
+        _waiting("async", 8),
         _waiting("faststream", 8),
         "FastStream with `faststream-concurrent-aiokafka`, at least once",
     ),
@@ -84,5 +74,6 @@ ROWS: Final = (
         "A tenth of the backlog",
         figures=("peak_mb", "peak_mb"),
         rounds_max=1,
+        is_default=False,
     ),
 )

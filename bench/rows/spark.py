@@ -254,6 +254,7 @@ ROWS: Final = (
         _TENTH,
         (VALUE, "small"),
         rounds_max=1,
+        is_default=False,
     ),
     Row(
         "spark-export-rate",
@@ -263,15 +264,6 @@ ROWS: Final = (
         _exporting(_delta_writer, READ_COPIES),
         "Tuned Kafka source, `from_json` and Delta's writer",
         rounds_max=2,
-    ),
-    Row(
-        "spark-export-time",
-        "Time of a typed export",
-        "s",
-        _EXPORT,
-        _exporting(_export, 1),
-        _TENTH,
-        ("seconds", "seconds"),
     ),
     Row(
         "spark-typed",

@@ -98,6 +98,7 @@ ROWS: Final = (
             partial(_newest_rows, divisor=1, reads_directory=source == "directory"),
             partial(_newest_rows, divisor=10, reads_directory=source == "directory"),
             _TENTH,
+            is_default=False,
         )
         for source in ("broker", "directory")
     ),
@@ -110,5 +111,6 @@ ROWS: Final = (
         _TENTH,
         rounds_max=1,
         timeout_s=600,
+        is_default=False,
     ),
 )

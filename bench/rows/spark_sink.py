@@ -2,22 +2,19 @@
 
 import statistics
 import time
-from collections.abc import Callable
 from functools import cache, partial
 from typing import Final
-from unittest.mock import patch
 
 from confluent_kafka import Producer
 from pyspark.sql import DataFrame
 from pyspark.sql.streaming.readwriter import DataStreamWriter
 
 from bench.harness.loads import create_topic
-from bench.harness.rows import VALUE, Figures, MeasurementError, Row, Run, Session, seconds_of
-from bench.harness.systems import UNSYNCED, new_broker, new_folder
+from bench.harness.rows import VALUE, Figures, MeasurementError, Row, Run, Session
+from bench.harness.systems import new_folder
 from bench.rows.spark import TUNED_SINK, TUNED_SOURCE, shared_spark, spark_config
 from bench.rows.spark_writes import broker_address, connector_options, new_topic, require_records, warmed_side
 from exactlog import pipeline
-from exactlog.pipeline.tasks import collect_results
 
 _MICRO_BATCH_ROWS: Final = 100
 _STREAM_ROWS: Final = 120
@@ -144,39 +141,6 @@ def _micro_batches_with_state(session: Session, _seconds: float, *, is_ours: boo
         settings.set("spark.sql.shuffle.partitions", usual)
 
 
-@cache
-def _broker_with(session: Session, partitions: int) -> str:
-    address = session.enter_context(new_broker(session, *UNSYNCED)).address
-    for _ in range(session.size(partitions, quick=partitions // 100) // 50):
-        create_topic(address, partitions=50)
-    return address
-
-
-def _outside_spark(session: Session, _seconds: float, *, other_partitions: int) -> Figures:
-    """Time each call of the sink, without the Spark job that runs its writer."""
-    address = _broker_with(session, other_partitions)
-    topic = create_topic(address, partitions=4)
-    sink = pipeline.exactly_once_sink(bootstrap=address, topic=topic, txn_app_id=topic)
-    jobs_s: list[float] = []
-    rests_ms: list[float] = []
-
-    def run_job(rows: DataFrame, work: Callable[..., object]) -> object:
-        began = time.perf_counter()
-        results = collect_results(rows, work)
-        jobs_s.append(time.perf_counter() - began)
-        return results
-
-    def write(rows: DataFrame, number: int) -> None:
-        call_s = seconds_of(partial(sink, rows, number))
-        rests_ms.append((call_s - jobs_s.pop()) * 1000)
-
-    stream, count = _file_stream(session)
-    with patch("exactlog.pipeline.exactly_once.collect_results", run_job):
-        _streamed(stream.writeStream.foreachBatch(write), count)
-    require_records(address, topic, count)
-    return {VALUE: statistics.median(rests_ms)}
-
-
 _KAFKA_SINK: Final = "Tuned Kafka sink, at least once"
 _KAFKA_WRITE: Final = warmed_side(_written, is_ours=False)
 
@@ -244,14 +208,6 @@ ROWS: Final = (
         warmed_side(_written, is_ours=True, partitions=400),
         warmed_side(_written, is_ours=False, partitions=400),
         _KAFKA_SINK,
-    ),
-    Row(
-        "spark-sink-large-broker",
-        "A micro-batch's work outside Spark's job, on a broker with 5,000 other partitions, `flush.mode=none`",
-        "ms",
-        warmed_side(_outside_spark, other_partitions=5_000),
-        warmed_side(_outside_spark, other_partitions=0),
-        "An empty broker",
     ),
 )
 TCP_ROWS: Final = (

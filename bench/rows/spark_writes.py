@@ -213,6 +213,7 @@ ROWS: Final = (
         partial(_driver_peak, 10),
         _TENTH,
         rounds_max=1,
+        is_default=False,
     ),
     Row(
         "spark-upsert-rate",
@@ -221,16 +222,6 @@ ROWS: Final = (
         _UPSERT,
         _upserting(_delta_merge),
         "`foreachBatch` with Delta's MERGE",
-        rounds_max=2,
-    ),
-    Row(
-        "spark-upsert-time",
-        "Time of an upsert",
-        "s",
-        _UPSERT,
-        _upserting(_export_upsert, divisor=10),
-        _TENTH,
-        ("seconds", "seconds"),
         rounds_max=2,
     ),
     Row(

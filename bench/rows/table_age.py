@@ -87,7 +87,7 @@ ROWS: Final = tuple(
         partial(_old, kind=kind, unit=unit),
         partial(_new, kind=kind, unit=unit),
         "Commits 6 to 15",
-        is_default=unit == "ms",  # The S3 server needs minutes for so many commits.
+        is_default=False,
         timeout_s=1800,
     )
     for name, unit in (("time", "ms"), ("requests", "requests"))

@@ -3,7 +3,6 @@
 package main
 
 import (
-	"flag"
 	"fmt"
 	"io"
 	"log"
@@ -13,13 +12,7 @@ import (
 )
 
 func main() {
-	directory := flag.String("synced-dir", "", "store records here and sync each write, instead of keeping them in memory")
-	flag.Parse()
-	options := []kfake.Opt{kfake.NumBrokers(1)}
-	if *directory != "" {
-		options = append(options, kfake.DataDir(*directory), kfake.SyncWrites())
-	}
-	cluster, err := kfake.NewCluster(options...)
+	cluster, err := kfake.NewCluster(kfake.NumBrokers(1))
 	if err != nil {
 		log.Fatal(err)
 	}
