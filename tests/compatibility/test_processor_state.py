@@ -21,6 +21,7 @@ from exactlog.eos.processing.processor_format import (
 from exactlog.errors import DataLossError, DecodeError, LogChangedError
 from exactlog.testing import Broker
 from tests.compatibility.write_processor_fixture import run_billing
+from tests.compatibility.write_rebuild_fixture import run_with_retries
 from tests.http.support import with_client
 from tests.support.archives import ARCHIVES, released_archives, unpack
 
@@ -49,6 +50,19 @@ def test_refill_finds_the_deleted_dead_letter_topic_in_a_stored_database(tmp_pat
 
         with pytest.raises(DataLossError, match="dead-letter topic failed was deleted"):
             run_billing(broker, backup, refill=True)
+
+
+def test_stored_rebuild_and_its_refill_skip_the_old_retry_and_the_old_letter(tmp_path):
+    unpack(ARCHIVES / "processor_rebuild_1.tar.gz", tmp_path)
+    backup = shutil.copy(tmp_path / "shop.db", tmp_path / "backup.db")
+
+    with Broker(data_dir=tmp_path / "data") as broker:
+        run_with_retries(broker, tmp_path / "shop.db")
+        run_with_retries(broker, backup, refill=True)
+
+    for path in (tmp_path / "shop.db", backup):
+        with closing(sqlite3.connect(path)) as database:
+            assert database.execute("SELECT * FROM bills").fetchall() == [(b"tea",), (b"jam",), (b"cake",)]
 
 
 def test_row_of_the_dead_letter_topic_keeps_its_layout():
