@@ -7,9 +7,10 @@ import pytest
 from confluent_kafka import Producer
 
 from exactlog.eos.processing import serial_dispatch
+from exactlog.eos.processing.assignment import Assignment
 from exactlog.eos.processing.clients import ClientPair
 from tests.conformance.eos import processors
-from tests.conformance.eos.processors import copy, invoices, processor
+from tests.conformance.eos.processors import ORDERS, copy, invoices, processor
 
 broker = processors.broker
 
@@ -66,3 +67,18 @@ def test_batch_of_quick_calls_grows_unless_its_size_is_stated(broker, sizes, lim
     assert sizes()[0] == 1
     assert max(sizes()) <= (limit or 10_000)
     assert (max(sizes()) > 1_000) == (limit is None)
+
+
+def test_small_first_batches_do_not_shorten_the_polls(broker, monkeypatch):
+    """Otherwise each waiting timeout and each end of a partition would take a step of the loop."""
+
+    def note_limit(assignment, timeout_s, messages_max):
+        limits.append(messages_max)
+        return poll(assignment, timeout_s, messages_max)
+
+    limits, poll = [], Assignment.poll
+    monkeypatch.setattr(Assignment, "poll", note_limit)
+
+    processor(broker).run(follow=False)
+
+    assert min(limits) > len(ORDERS)

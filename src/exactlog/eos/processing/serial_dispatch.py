@@ -32,7 +32,8 @@ class SerialDispatcher:
         )
 
     def poll(self, _released: object) -> None:
-        self._inbox.poll(self._records_max)
+        # A small batch does not shorten the poll, because waiting records and ends of partitions count there too.
+        self._inbox.poll(max(self._records_max, self._options.batch_records_max))
         warn_of_library_topics(self._run.sampler, self._assignment)
 
     def dispatch(self, *, is_after_abort: bool) -> bool:
