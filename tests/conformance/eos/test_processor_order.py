@@ -9,6 +9,7 @@ from confluent_kafka import KafkaError, KafkaException, Producer
 
 from exactlog.eos.processing import merge, serial_dispatch
 from exactlog.eos.processing.admin import TopicAdmin
+from exactlog.eos.processing.assignment import Assignment
 from exactlog.eos.processing.order import ends, oldest_first, retry_waits
 from exactlog.eos.processing.positions import PositionTracker
 from tests.conformance.eos import processors
@@ -91,6 +92,25 @@ def test_new_group_handles_the_oldest_record_first(log, monkeypatch, topics, sha
     log.run(topics=topics, config={"fetch.wait.max.ms": 1})
 
     assert log.times() == sorted([*usage, *prices])
+
+
+def test_partitions_without_a_backlog_leave_their_memory_to_one_that_has_it(broker, log, monkeypatch):
+    def note_pause(assignment, partition):
+        paused.append(partition.key)
+        pause(assignment, partition)
+
+    paused, pause = [], Assignment.pause
+    monkeypatch.setattr(Assignment, "pause", note_pause)
+    monkeypatch.setattr(merge, "SHARED_BYTES_MAX", 200_000)
+    broker.create_topic("quiet", partitions=50)
+    log.write("usage", range(2_000))
+    log.write("prices", [2_000])
+
+    log.run(topics=[*TOPICS, "quiet"])
+
+    assert log.times() == list(range(2_001))
+    assert paused, "the backlog must exceed the limit"
+    assert len(paused) < 30  # each pause repeats a fetch
 
 
 def test_restart_within_a_backlog_keeps_the_order_although_markers_are_new(broker, log):

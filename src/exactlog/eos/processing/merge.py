@@ -4,8 +4,9 @@ The order of fetches says nothing about time: a small topic overtakes a large on
 oldest of the partitions' first records, and stops where an unread record could be older. Each partition keeps its
 order.
 
-The records that wait for this have a limit, of which each partition gets an equal share. A partition pauses above its
-share. That cannot block the merge, because the merge waits only for a partition that has few records and is fetched.
+The records that wait for this have a limit, of which each partition gets at least an equal share. A partition pauses
+above its share. That cannot block the merge, because the merge waits only for a partition that has few records and is
+fetched.
 
 A record from a fast clock would hold back the records behind it, and other partitions would overtake those. So if a few
 records are followed by a greater number of older ones, the few are merged at the time of their successors.
@@ -39,6 +40,12 @@ class TimeMerge:
         self._assignment = assignment
         self._delays = delays
         self._time_ms = time_ms
+        self._backlog_share_bytes = 0
+
+    def divide_memory(self, unfinished: Collection[PartitionState]) -> None:
+        """Give the partitions with unread records what the others do not use. A small share wastes most of a fetch."""
+        used_bytes = sum(each.unhandled_bytes() for each in self._assignment if each not in unfinished)
+        self._backlog_share_bytes = (SHARED_BYTES_MAX - used_bytes) // max(len(unfinished), 1)
 
     def poll(self, timeout_s: float, messages_max: int) -> None:
         assignment, time_of = self._assignment, self._time_ms
@@ -53,16 +60,20 @@ class TimeMerge:
             size_bytes = memory_bytes(pending.record)
             pending.bytes_before = partition.polled_bytes
             partition.polled_bytes += size_bytes
-            if partition.unhandled_bytes() * len(assignment.partitions) > SHARED_BYTES_MAX:
+            if self._exceeds_share(partition.unhandled_bytes()):
                 assignment.pause(partition)
             if (polled_bytes := polled_bytes + size_bytes) >= BATCH_BYTES_MAX:
                 return
 
     def make_room(self, partition: PartitionState) -> None:
         """Resume a partition once half of its share is free, because each pause repeats a fetch."""
-        has_room = 2 * partition.unhandled_bytes() * len(self._assignment.partitions) <= SHARED_BYTES_MAX
+        has_room = not self._exceeds_share(2 * partition.unhandled_bytes())
         if partition.is_paused and has_room and not partition.is_held and not partition.retries:
             self._assignment.resume_immediately(partition)
+
+    def _exceeds_share(self, size_bytes: int) -> bool:
+        partition_count = len(self._assignment.partitions)
+        return size_bytes > self._backlog_share_bytes and size_bytes * partition_count > SHARED_BYTES_MAX
 
 
 def final_count(partition: PartitionState) -> int:

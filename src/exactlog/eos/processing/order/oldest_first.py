@@ -133,6 +133,7 @@ class OldestFirst:
                 self._ends.renew(self._undelayed())
                 is_renewed = True
             self._unfinished = set(filter(self._ends.has_unread, free))
+            self._merge.divide_memory(self._unfinished)
             self._awaited = {each for each in self._unfinished if not final_count(each)}
             if not self._awaited or self._assignment.is_caught_up or self._job.is_stopping or monotonic() >= deadline:
                 return
