@@ -568,7 +568,10 @@ class Journal:
         traits &= traits_of(fold)
         row = await self._save_snapshot(state, found, seq_nr=seq_nr, automatic=fold.names(), source=fold, traits=traits)
         if row is not None:
-            await remove_replaced(self._parts.store, self.key, row)
+            # A program without classes would keep a snapshot for each new `type`, although the events replace those.
+            codec = self._parts.codec
+            keeps_incomplete = bool(found.delete_to or not isinstance(codec, TypedEvents) or codec.classes)
+            await remove_replaced(self._parts.store, self.key, row, keeps_incomplete=keeps_incomplete)
 
     async def _save_snapshot(
         self,

@@ -12,11 +12,13 @@ NAMESAKES_MAX: Final = 8
 """The snapshots kept for other folds with the same names. A fold whose traits change would otherwise keep them all."""
 
 
-async def remove_replaced(store: JournalStore, key: JournalKey, saved: SnapshotRow) -> None:
+async def remove_replaced(store: JournalStore, key: JournalKey, saved: SnapshotRow, *, keeps_incomplete: bool) -> None:
     """Remove the older automatic snapshots that have the fold and the revision of a saved one.
 
     The search ends at the first unmarked snapshot below a removed one, whose own search has covered the rest. A journal
     can have thousands of unmarked snapshots, which would otherwise be read every time.
+
+    With `keeps_incomplete`, a snapshot whose writer lacked event classes stays if the saved one lacks further ones.
     """
     new = decode_snapshot_metadata(saved.metadata)
     has_removed = False
@@ -28,7 +30,7 @@ async def remove_replaced(store: JournalStore, key: JournalKey, saved: SnapshotR
             old = decode_snapshot_metadata(row.metadata)
         except DecodeError:  # a newer release wrote it
             continue
-        if _replaces(new, old):
+        if _replaces(new, old, keeps_incomplete=keeps_incomplete):
             if not set(old.traits) <= set(new.traits) and namesakes < NAMESAKES_MAX:
                 namesakes += 1
                 continue
@@ -39,7 +41,7 @@ async def remove_replaced(store: JournalStore, key: JournalKey, saved: SnapshotR
             return
 
 
-def _replaces(new: SnapshotMetadata, old: SnapshotMetadata) -> bool:
+def _replaces(new: SnapshotMetadata, old: SnapshotMetadata, *, keeps_incomplete: bool) -> bool:
     # An upgraded program skips a snapshot whose writer lacked an event class, and then needs the older one.
-    is_as_complete = set(new.unlisted) <= set(old.unlisted)
-    return old.automatic == new.automatic and old.revision == new.revision and is_as_complete
+    is_needed = not set(new.unlisted) <= set(old.unlisted) and (keeps_incomplete or not old.unlisted)
+    return old.automatic == new.automatic and old.revision == new.revision and not is_needed

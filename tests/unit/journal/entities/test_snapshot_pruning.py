@@ -43,6 +43,19 @@ async def test_writer_that_lacks_an_event_class_keeps_the_complete_snapshot(log_
         assert await numbers(journal) == [1, 5]
 
 
+@pytest.mark.parametrize(("has_deleted", "kept"), [(False, [1, 5]), (True, [1, 2, 3, 4, 5])])
+async def test_writer_without_classes_keeps_a_snapshot_for_each_type_only_after_a_delete(
+    log_url, topic, has_deleted, kept
+):
+    async with Journals.open(log_url, store="memory:") as journals:
+        journal = journals[topic, "a"]
+        for event in [0, *({"type": name} for name in "abcd")]:
+            await journal.update(int, lambda state, _: state + 1, lambda _, event=event: [event], snapshot_every=1)
+            if has_deleted:
+                await journal.delete(1)
+        assert await numbers(journal) == kept
+
+
 @pytest.mark.parametrize("allow_deleted", [False, True])
 async def test_load_survives_the_replacement_of_its_snapshot(journal, store, monkeypatch, allow_deleted):
     async def after_another_update(*arguments, **options):
