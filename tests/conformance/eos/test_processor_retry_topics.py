@@ -56,6 +56,20 @@ def test_existing_retry_topic_keeps_its_retention_and_the_command_is_logged_once
     assert caplog.text.count(f"`exactlog topic alter {FIRST} -c retention.ms={7 * DAY_MS + 10_000}`") == 1
 
 
+@pytest.mark.parametrize(
+    ("existing_ms", "warnings"), [(7 * DAY_MS - 1, 1), (7 * DAY_MS, 0), (7 * DAY_MS + 600_000, 0), (8 * DAY_MS, 1)]
+)
+def test_retry_topic_whose_retention_differs_only_by_changed_steps_gets_no_warning(
+    broker, caplog, existing_ms, warnings
+):
+    configure(broker, "orders", WEEK)
+    broker.create_topic(FIRST, config={"retention.ms": existing_ms})
+
+    processor(broker, retry_delays_s=[10, 60]).run(follow=False)
+
+    assert caplog.text.count("exactlog topic alter") == warnings
+
+
 def test_compacted_retry_topic_stops_the_run_before_any_record(broker):
     broker.create_topic(FIRST, config={"cleanup.policy": "compact,delete", "retention.ms": -1})
 

@@ -7,6 +7,7 @@ longest retention plus all steps.
 
 import logging
 from collections.abc import Mapping
+from math import isclose
 from typing import Final
 
 from exactlog.core.model.errors import ConfigError
@@ -20,6 +21,7 @@ _logger = logging.getLogger("exactlog.eos")
 
 _UNLIMITED: Final = -1
 _RETENTION_MS_MAX: Final = 2**63 - 1
+_RETENTION_TOLERANCE: Final = 0.1
 
 
 def prepare_retry_topics(job: ProcessorJob, admin: TopicAdmin) -> None:
@@ -42,7 +44,7 @@ def prepare_retry_topics(job: ProcessorJob, admin: TopicAdmin) -> None:
                 hint=f"Run `exactlog topic alter {topic} -c cleanup.policy=delete`.",
             )
         is_first_run = topic not in job.retry_topics
-        if is_first_run and retention_ms is not None and int(configs.get("retention.ms", retention_ms)) != retention_ms:
+        if is_first_run and retention_ms is not None and not _has_retention(configs, retention_ms, delays):
             _logger.warning(
                 "The retry topic %s has retention.ms=%s. To keep its copies as long as the input keeps the originals, "
                 "run `exactlog topic alter %s -c retention.ms=%d`.",
@@ -69,6 +71,12 @@ def _retention_ms(options: ProcessorOptions, admin: TopicAdmin) -> int | None:
         _UNLIMITED if is_compacted(each) else int(each.get("retention.ms", _UNLIMITED)) for each in found.values()
     ]
     return _UNLIMITED if min(limits) < 0 else min(max(limits) + sum(options.delays.steps_ms), _RETENTION_MS_MAX)
+
+
+def _has_retention(configs: Mapping[str, str], wanted_ms: int, delays: Delays) -> bool:
+    """Allow the small difference that a changed step causes, but never less than the input's retention."""
+    actual_ms = int(configs.get("retention.ms", wanted_ms))
+    return isclose(actual_ms, wanted_ms, rel_tol=_RETENTION_TOLERANCE) and actual_ms >= wanted_ms - sum(delays.steps_ms)
 
 
 def is_compacted(configs: Mapping[str, str]) -> bool:
