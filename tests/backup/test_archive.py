@@ -6,13 +6,15 @@ import re
 import shutil
 import subprocess
 import sys
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from confluent_kafka import Producer
 
-from exactlog.backup import archive_table, create_backup, restore_backup, uploader, verify_backup
+from exactlog.backup import archive_claim, archive_table, create_backup, restore_backup, uploader, verify_backup
+from exactlog.backup.archive import TopicArchiver
 from exactlog.backup.directory_store import DirectoryStore
+from exactlog.backup.location import open_store
 from exactlog.cli.main import main
 from exactlog.core.group.limits import purpose_label, purpose_note
 from exactlog.core.model.ids import TopicPartition
@@ -298,6 +300,29 @@ def test_archive_that_another_has_overtaken_is_not_published(broker, archive, tm
         values(tmp_path / "first")
 
 
+@pytest.mark.parametrize(("other_partition", "expected"), [(0, "backup-conflict"), (1, [1])])
+def test_archives_that_claim_at_the_same_moment_conflict_only_in_the_same_partition(
+    broker, archive, tmp_path, monkeypatch, *, other_partition, expected
+):
+    broker.create_topic("usage", partitions=2)
+    for partition in (0, 1):
+        broker.produce("usage", b"%d" % partition, partition=partition)
+    check = archive_claim.require_unclaimed
+
+    async def check_before_another_archive(client, plan, url):
+        await check(client, plan, url)
+        monkeypatch.setattr(archive_claim, "require_unclaimed", check)
+        other = TopicArchiver(client, open_store(tmp_path / "second"), say=Mock())
+        other_plan = await other.plan("usage", {TopicPartition("usage", other_partition): 1})
+        await other.move(other_plan, confirm=AsyncMock(), progress=Mock())
+
+    monkeypatch.setattr(archive_claim, "require_unclaimed", check_before_another_archive)
+
+    assert archive("end", "first", "-p", "0") == expected
+    assert (tmp_path / "first" / "cuts").exists() == (expected == [1])
+    assert values(tmp_path / "second") == [b"%d" % other_partition]
+
+
 def test_archive_that_fails_during_its_copy_blocks_no_other(broker, archive, monkeypatch):
     fill(broker, numbers(0, 8))
     with monkeypatch.context() as patched:
@@ -513,7 +538,9 @@ def test_archive_needs_its_permissions_before_it_writes_and_holds_no_credentials
             )
 
         on_topic = [(operation, "--topic", "usage") for operation in ("read", "describe-configs", "delete")]
-        for permission in (*on_topic[:2], ("read", "--group", "exactlog-sink-archive-", "--prefixed"), on_topic[2]):
+        claims = ("exactlog-sink-archive-", "--prefixed")
+        on_claims = ("read", "--group", *claims), ("write", "--transactional-id", *claims)
+        for permission in (*on_topic[:2], on_claims[0], on_topic[2], on_claims[1]):
             assert isinstance(archive("end", "first", *login("ops")), str)
             assert not (tmp_path / "first").exists()
             allow(*permission)

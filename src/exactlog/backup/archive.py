@@ -18,7 +18,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import TypeAlias
 
-from exactlog.backup.archive_claim import claim_range, require_unclaimed
+from exactlog.backup.archive_claim import claim_range, require_permission_to_claim, require_unclaimed
 from exactlog.backup.archive_plan import NEW_LOCATION, check_log, new_plan, read_plan
 from exactlog.backup.archive_table import ArchiveTable
 from exactlog.backup.errors import BackupConflictError
@@ -108,6 +108,7 @@ class TopicArchiver:
         """
         await confirm()
         await self._client.delete_records(dict.fromkeys(plan.ends, Offset(0)))  # which only checks the permission
+        await require_permission_to_claim(self._client, plan)
         await _blocking(partial(self._write_label, plan))
         published = await self._published()
         manifest = published or await self._copy(plan, partial(progress, "offsets"))

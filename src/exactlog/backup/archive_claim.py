@@ -5,18 +5,32 @@ between the two steps would archive the same records again on its next run, unde
 overlaps a slow one.
 
 A *claim* is an offset of a group that belongs to the topic. The offset is the archive's end, and its metadata names
-the archive. It is committed just before the manifest, so a command that fails earlier blocks no other. An offset commit
-is not conditional, so two commands that claim within the same few milliseconds can both succeed.
+the archive. It is committed just before the manifest, so a command that fails earlier blocks no other.
+
+An offset commit is not conditional, so the check and the commit share a transaction whose id is the group's. A command
+that begins to claim thereby fences any other, which then checks again.
 """
 
 import shlex
+from asyncio.tasks import sleep
+from contextlib import suppress
+from typing import Final
 
 from exactlog.backup.archive_plan import NEW_LOCATION
 from exactlog.backup.errors import BackupConflictError
 from exactlog.client.ports import Client
+from exactlog.client.transactions import TRANSACTION_TIMEOUT_MS_DEFAULT, ProducerFencedError
 from exactlog.core.backup.backup_format import ArchivePlan
 from exactlog.core.group.limits import ARCHIVE_PREFIX
+from exactlog.core.model.backoff import Backoff
 from exactlog.core.model.ids import Offset, TopicPartition
+
+_BACKOFF_S: Final = Backoff(first=0.1, longest=5)
+
+
+async def require_permission_to_claim(client: Client, plan: ArchivePlan) -> None:
+    """Take the transactional id, so that a missing permission fails before the copy."""
+    await client.fence_producers(_group_of(plan), timeout_ms=TRANSACTION_TIMEOUT_MS_DEFAULT)
 
 
 async def require_unclaimed(client: Client, plan: ArchivePlan, url: str) -> None:
@@ -43,9 +57,15 @@ async def require_unclaimed(client: Client, plan: ArchivePlan, url: str) -> None
 
 async def claim_range(client: Client, plan: ArchivePlan, url: str) -> None:
     """Claim the plan's offsets for the archive at `url`, or raise as `require_unclaimed` does."""
-    await require_unclaimed(client, plan, url)
-    ends = {name: Offset(offsets.stop) for name, offsets in _ranges_of(plan).items()}
-    await client.commit_offsets(_group_of(plan), ends, metadata=f"{plan.writer} {url}")
+    group, ends = _group_of(plan), {name: Offset(offsets.stop) for name, offsets in _ranges_of(plan).items()}
+    for pause_s in _BACKOFF_S.pauses():
+        with suppress(ProducerFencedError):
+            # Taking the id finishes its previous transaction, so the check sees every earlier claim.
+            async with client.transactional_producer(group) as producer, producer.transaction():
+                await require_unclaimed(client, plan, url)
+                await producer.send_offsets(group, ends, metadata=f"{plan.writer} {url}")
+            return
+        await sleep(pause_s)
 
 
 def _group_of(plan: ArchivePlan) -> str:
