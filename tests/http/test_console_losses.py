@@ -5,6 +5,7 @@ import os
 import re
 import shutil
 import subprocess
+from unittest.mock import AsyncMock
 
 import pytest
 from confluent_kafka import Consumer, TopicPartition
@@ -13,6 +14,7 @@ from demo.served_broker import EXACTLOG, ServedBroker
 from exactlog.client.deletion_forecast import forecast_retention
 from exactlog.client.deletion_report import describe_forecast
 from exactlog.core.text.quantities import setting_in_units
+from exactlog.http.console import topic_pages
 from exactlog.testing import Broker, Security
 from tests.durability.test_disk_reserve import write
 from tests.http.support import Http, commit_offset, with_client
@@ -104,6 +106,25 @@ def preview(page, url, text):
 )
 def test_setting_takes_only_the_units_of_its_name(name, text, expected):
     assert setting_in_units(name, text) == expected
+
+
+@pytest.mark.parametrize("state", ["offline", "opening"])
+def test_details_page_does_not_wait_for_a_partition_to_describe_the_retention(monkeypatch, state):
+    with Broker(http=True) as broker:
+        http = Http(broker.http_url)
+        broker.create_topic("usage", partitions=2, config={"retention.ms": 86_400_000})
+        for partition in (0, 1):
+            broker.produce("usage", b"old", partition=partition)
+        assert "It frees the next" in text_of(http, "/topics/usage/details")
+        broker.restart()  # partitions are opened on first use
+        if state == "offline":
+            for path in broker.data_dir.glob("topic=usage-part=1/_delta_log/*"):
+                path.write_text("corrupt")
+        else:
+            monkeypatch.setattr(topic_pages, "OPENING_WAIT_S", 0)
+        monkeypatch.setattr(topic_pages, "forecast_retention", AsyncMock(side_effect=AssertionError("it would wait")))
+
+        assert ("unavailable" if state == "offline" else "Opening") in text_of(http, "/topics/usage/details")
 
 
 @in_browser

@@ -9,6 +9,7 @@ from typing import Final, Literal
 from msgspec import DecodeError, json
 from starlette.responses import Response
 
+from exactlog.broker.maintenance import retention_of
 from exactlog.broker.topics.topic_registry import Topic
 from exactlog.client.deletion_forecast import RETENTION_KEYS, forecast_retention
 from exactlog.client.deletion_report import describe_loss, describe_room
@@ -183,9 +184,12 @@ async def _details(exchange: Exchange) -> Response:
     caller, name, query = exchange.caller, topic_name(exchange), exchange.query(_DetailsQuery)
     topic = caller.topic(name, Operation.DESCRIBE)
     page = paginate(topics.partitions_of(topic), query.page)
-    await caller.open(list(page.items), wait_s=OPENING_WAIT_S)
     settings = settings_of(await topics.describe_configs(caller, name))
-    forecast = await forecast_retention(await caller.client(), name, {}, with_losses=False) if settings else None
+    measured = topics.partitions_of(topic) if settings and retention_of(topic) else []
+    await caller.open([*page.items, *measured], wait_s=OPENING_WAIT_S)
+    forecast = None
+    if settings and all(caller.open_log(key) is not None for key in measured):  # a forecast would wait for the others
+        forecast = await forecast_retention(await caller.client(), name, {}, with_losses=False)
     return render(
         exchange,
         "topic_details",
