@@ -15,7 +15,7 @@ from typing import Final, Literal, TypeAlias
 
 from msgspec import Struct
 
-from exactlog.core.text.csv_doubts import FORCE_SKIP, MISSING, Doubt, FigureColumns, is_blank, units_doubt
+from exactlog.core.text.csv_doubts import FIGURE, FORCE_SKIP, MISSING, Doubt, FigureColumns, is_blank, units_doubt
 from exactlog.core.text.csv_quotes import Quoting, cell_reader
 from exactlog.core.text.decoding import InputError
 
@@ -100,6 +100,10 @@ class _Row(Struct, frozen=True):
     def fits(self, width: int) -> bool:
         return self.extent <= width <= len(self.cells)
 
+    def has_spaces(self, width: int) -> bool:
+        """Return whether a space follows each separator."""
+        return len(self.cells[:width]) > 1 and all(cell.startswith(" ") for cell in self.cells[1:width])
+
 
 def find_layout(
     lines: list[str], options: CsvOptions, *, is_last: bool, prefers_tabs: bool = False
@@ -114,7 +118,7 @@ def find_layout(
         return None
     first, *data = rows
     width = len(options.columns) or _width(rows)
-    has_spaces = len(first.cells[:width]) > 1 and all(cell.startswith(" ") for cell in first.cells[1:width])
+    has_spaces = first.has_spaces(width)
     if options.columns:
         return CsvLayout(separator, first.line, options.columns, has_spaces, options.columns, has_header=False)
     if options.skip_lines is None:
@@ -293,7 +297,8 @@ def _reject_skipped_rows(above: list[str], separator: str, rows: list[_Row], opt
         if options.columns:
             lost = next((row for row in wide if _is_data([row, *rows])), None)
         else:
-            is_below_header = width > 1 and any(all(row.cells[:width]) for row in wide) and not _has_proven_header(rows)
+            may_skip_header = width > 1 and above[-1].strip() and any(_may_name(row, rows[0]) for row in wide)
+            is_below_header = may_skip_header and not _has_proven_header(rows)
             lost = rows[0] if is_below_header or (wide and _is_data(rows)) else None
     if lost is not None:
         raise InputError(
@@ -301,6 +306,13 @@ def _reject_skipped_rows(above: list[str], separator: str, rows: list[_Row], opt
             hint=f"If this file has fewer lines above its table, lower that flag or leave it out. If the line is not "
             f"data, pass {FORCE_SKIP}.",
         )
+
+
+def _may_name(row: _Row, below: _Row) -> bool:
+    """Return whether a line may be the header of a row. A title has a date or a number, or spaces that rows lack."""
+    names = row.cells[: row.extent]
+    is_prose = row.has_spaces(row.extent) and not below.has_spaces(row.extent)
+    return all(names) and not is_prose and not any(map(FIGURE.fullmatch, names))
 
 
 def _is_data(rows: list[_Row]) -> bool:

@@ -198,6 +198,8 @@ CONTACTS = "name,city,mail\nAnn Lee,Oslo,none\n"
         (ORDERS, {"skip_lines": 2}, 3),
         (ORDERS, {"skip_lines": 9}, 3),
         (CONTACTS + "Bob,Rome,none\n", {"skip_lines": 1}, 2),
+        ("name, city\nAnn, Oslo\nBob, Rome\n", {"skip_lines": 1}, 2),
+        ("# name,city\nAnn,Oslo\nBob,Rome\n", {"skip_lines": 1}, 2),
         ("1,tea\n2,cup\n3,pot\n", {"skip_lines": 1, "columns": ("id", "item")}, 1),
         ("firm,city,sales\nTotal,Paris,5\nShell,London,7\n", {"doubtful_rows": "skip"}, 2),
         ("house,note\n12,x\n12a,\n", {"doubtful_rows": "skip"}, 3),
@@ -230,6 +232,10 @@ def test_flag_leaves_out_a_line_that_may_be_a_row_only_by_force(text, options, l
         (",GDP,GDP\nland,2024,2025\nno,5,7\n", {"skip_lines": 1}, 1, [1]),
         (ORDERS, {"skip_lines": 1, "columns": ("a", "b", "c")}, 2, [1]),
         ("No orders today\n", {"skip_lines": 1}, 0, []),
+        ("Exported,2025-01-01\nname,city\nAnn,Oslo\n", {"skip_lines": 1}, 1, [1]),
+        ("Staff, all offices\nname,city\nAnn,Oslo\n", {"skip_lines": 1}, 1, [1]),
+        ("Account,123\nday,amount\n", {"skip_lines": 1}, 0, [1]),
+        ("Report,January\n\nid,amount\n", {"skip_lines": 2}, 0, [1]),
         (ORDERS + "Total,EUR,13.50\nExported on 5 January,,\nDraft,,\n", {"doubtful_rows": "skip"}, 2, [4, 5, 6]),
     ],
 )
@@ -266,6 +272,12 @@ def test_hint_that_keeps_a_first_row_also_says_how_to_leave_out_a_total():
 @pytest.mark.parametrize("row", [",W/m2,1/s", "name,W/m2,degC", "-,%,"])
 def test_first_row_of_clear_units_is_skipped(row):
     assert cells(f"a,b,c\n{row}\nBo,1,2\n", doubtful_rows="skip") == [["Bo", "1", "2"]]
+
+
+def test_first_line_of_a_data_logger_is_skipped_although_units_follow_the_header():
+    text = "TOA5,roof,4711\nTIMESTAMP,RECORD,T\nTS,RN,degC\n,,Avg\n10:00,1,2.5\n10:10,2,3\n"
+
+    assert cells(text, skip_lines=1, doubtful_rows="skip") == [["10:00", "1", "2.5"], ["10:10", "2", "3"]]
 
 
 def test_lines_beyond_the_limit_are_counted_but_not_named():
