@@ -23,6 +23,7 @@ _PHRASE: Final = re.compile(r"[^\W\d_]\S?\s+\S")
 _AROUND_AMOUNT: Final = " \xa0$€£"
 """A spreadsheet's currency format adds these, as in `$ 1,200.00` or `12,50 €`."""
 _DIGIT: Final = re.compile(r"[0-9]")
+_LETTER: Final = re.compile(r"[^\W\d_]")
 _NEAR_FIGURE: Final = re.compile(r"\s*(?!1/[^\W\d])[^\w\s]*[0-9]\S*\s*")
 """A value such as `12a` or `<0.5`, but not the unit `1/s`."""
 
@@ -113,7 +114,8 @@ def labelled_doubt(
     is_total = _TOTAL.fullmatch(label) or (is_below_total and _STATISTIC.fullmatch(label))
     if is_total and any(map(_DIGIT.search, others)):  # Total is also the name of a company.
         is_below_figures = 0 in figures and bool(cells[0].strip())
-        return Doubt("a total", is_clear=is_below_figures or not any(map(_is_text, others)))
+        has_word = any(_LETTER.search(cell) and _is_text(cell) for cell in others)
+        return Doubt("a total", is_clear=is_below_figures or not has_word)
     return None
 
 

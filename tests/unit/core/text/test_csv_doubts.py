@@ -311,6 +311,8 @@ def test_lone_text_below_a_column_of_numbers_is_doubtful_at_the_end(notes, size)
         (ORDERS, ",Total,13.50\n", "skip"),
         (PRICES, ",Total:,13.50\n", "skip"),
         (PRICES, "Summe,,13.50\n", "skip"),
+        (PRICES, "Total,, $ 13.50 \n", "skip"),
+        (PRICES, "Total,,¥1\xa0350\n", "skip"),
         (PRICES, "Total,,13.50\nAverage,,6.75\nCount,,2\n", "skip"),
     ],
 )
