@@ -26,6 +26,8 @@ _DIGIT: Final = re.compile(r"[0-9]")
 _LETTER: Final = re.compile(r"[^\W\d_]")
 _NEAR_FIGURE: Final = re.compile(r"\s*(?!1/[^\W\d])[^\w\s]*[0-9]\S*\s*")
 """A value such as `12a` or `<0.5`, but not the unit `1/s`."""
+_CODE: Final = re.compile(r"[^\s0-9]*[0-9]\S*")
+"""One word with a digit, such as `A17`. A list of ids that are mostly numbers can end with one."""
 
 
 class Doubt(NamedTuple):
@@ -128,7 +130,8 @@ def closing_doubt(cells: Sequence[str], figures: FigureColumns) -> Doubt | None:
     if 0 not in figures or not _is_text(cells[0]):
         return None
     if is_blank(cells[1:]):
-        return Doubt("a note", is_clear=not _NEAR_FIGURE.fullmatch(cells[0]))
+        is_code = _CODE.fullmatch(cells[0].strip())
+        return None if is_code and len(cells) == 1 else Doubt("a note", is_clear=not is_code)
     return Doubt("a total", is_clear=bool(_STATISTIC.fullmatch(cells[0])))
 
 

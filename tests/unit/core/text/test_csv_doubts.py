@@ -203,6 +203,7 @@ CONTACTS = "name,city,mail\nAnn Lee,Oslo,none\n"
         ("1,tea\n2,cup\n3,pot\n", {"skip_lines": 1, "columns": ("id", "item")}, 1),
         ("firm,city,sales\nTotal,Paris,5\nShell,London,7\n", {"doubtful_rows": "skip"}, 2),
         ("house,note\n12,x\n12a,\n", {"doubtful_rows": "skip"}, 3),
+        ("sku,note\n12,x\nA17,\n", {"doubtful_rows": "skip"}, 3),
     ],
 )
 def test_flag_leaves_out_a_line_that_may_be_a_row_only_by_force(text, options, line, size):
@@ -359,6 +360,8 @@ def test_underline_of_the_header_is_rejected_until_it_is_skipped(size):
         (ORDERS + "3,,\n", ["1", "2", "3"]),
         (ORDERS + "gift,,\n3,pot,1\n", ["1", "2", "gift", "3"]),
         (ORDERS + "A7,pot,1\ngift,,\n", ["1", "2", "A7", "gift"]),
+        ("sku\n1001\nA17\n", ["1001", "A17"]),
+        ("isbn\n0306406152\n080442957X\n", ["0306406152", "080442957X"]),
         ("full name\nAnn Lee\nBob Smith\n", ["Ann Lee", "Bob Smith"]),
         ("street\nMain 12\nHigh 7\n", ["Main 12", "High 7"]),
         ("film title\nRocky 2\nThe Big Sleep\nUp\n", ["Rocky 2", "The Big Sleep", "Up"]),
