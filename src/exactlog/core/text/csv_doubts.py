@@ -17,6 +17,7 @@ FORCE_SKIP: Final = "--doubtful-rows force-skip"
 _TOTAL: Final = re.compile(r"\s*((grand |sub)?totals?|(zwischen|gesamt)?summe|gesamt(ergebnis)?):?\s*", re.IGNORECASE)
 _STATISTIC: Final = re.compile(r"\s*(sum|average|avg|mean|median|count|min(imum)?|max(imum)?):?\s*", re.IGNORECASE)
 """These words are also names and units, so they label a total only with other evidence."""
+_FIRST_NAMES: Final = ("Max", "Min")
 _NOTE: Final = re.compile(r"\s*(note|source)s?:", re.IGNORECASE)
 KEYWORD: Final = re.compile(f"{_TOTAL.pattern}$|{_NOTE.pattern}", re.IGNORECASE)
 _PHRASE: Final = re.compile(r"[^\W\d_]\S?\s+\S")
@@ -31,10 +32,14 @@ _CODE: Final = re.compile(r"[^\s0-9]*[0-9]\S*")
 
 
 class Doubt(NamedTuple):
-    """The apparent kind of a row. If that is not clear, the row may be data, so `skip` does not leave it out."""
+    """The apparent kind of a row. If that is not clear, the row may be data, so `skip` does not leave it out.
+
+    A doubt that `must_close` the table is withdrawn if a row follows.
+    """
 
     kind: str
     is_clear: bool = True
+    must_close: bool = False
 
 
 class FigureColumns:
@@ -117,7 +122,7 @@ def labelled_doubt(
     if is_total and any(map(_DIGIT.search, others)):  # Total is also the name of a company.
         is_below_figures = 0 in figures and bool(cells[0].strip())
         has_word = any(_LETTER.search(cell) and _is_text(cell) for cell in others)
-        return Doubt("a total", is_clear=is_below_figures or not has_word)
+        return Doubt("a total", is_clear=is_below_figures or not has_word, must_close=label.strip() in _FIRST_NAMES)
     return None
 
 

@@ -168,11 +168,11 @@ class CsvReader:
             cells, self.figures, is_set_apart=is_set_apart, is_below_total=self._is_below_total
         )
         self._is_below_total = doubt is not None and doubt.kind == "a total"
-        if doubt is not None:
+        if doubt is not None and not doubt.must_close:
             self._is_set_apart = doubt.kind == "a note"
             if not self._keeps(line, cells, doubt, layout):
                 return
-        elif (doubt := closing_doubt(cells, self.figures)) is not None and len(self._closing) < _CLOSING_ROWS_MAX:
+        elif (doubt := doubt or closing_doubt(cells, self.figures)) and len(self._closing) < _CLOSING_ROWS_MAX:
             self._closing.append((line, cells, doubt))
             return
         earlier, self._closing = self._closing, []

@@ -334,6 +334,13 @@ def test_statistic_is_a_total_only_directly_below_one(size):
 
 
 @pytest.mark.parametrize("size", [1, None])
+def test_max_below_a_total_is_a_name_unless_it_ends_the_table(size):
+    text = "name,n\nAnn,1\nSubtotal,1\nMax,3\nBo,2\nSubtotal,5\nTotal,6\nMin,1\nMax,3\nAverage,2\n"
+
+    assert cells(text, size, doubtful_rows="skip") == [["Ann", "1"], ["Max", "3"], ["Bo", "2"]]
+
+
+@pytest.mark.parametrize("size", [1, None])
 def test_underline_of_the_header_is_rejected_until_it_is_skipped(size):
     text = ORDERS.replace("\n", "\n--,----,-----\n", 1)
 
