@@ -179,7 +179,8 @@ def _shape_of_string(text: str, rules: CellRules) -> Shape:
         return None
     if has_pattern and (found := _time_in(text.strip(), rules)):
         try:
-            rules.in_utc(found, text)  # The decoder would reject the type, and so fail every read of this record.
+            if not is_day(found, text):  # A date needs no instant, and 0001-01-01 has none east of Greenwich.
+                rules.in_utc(found, text)  # The decoder would reject the type, and so fail every read of this record.
         except MISFITS:
             return "string"
         return _type_of_time(found, text, rules)

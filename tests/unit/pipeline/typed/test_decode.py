@@ -326,6 +326,15 @@ def test_inference_reads_text_by_the_stated_format():
     assert fields_ddl(fields, unknown=None) == "`price` double, `day` date, `zip` string, `n` bigint"
 
 
+def test_inference_applies_the_time_zone_to_times_but_not_to_dates():
+    values = [b'{"day": "01.01.0001", "skipped": "2025-03-30 02:30:00", "at": "2025-03-30 03:30:00"}']
+    fields = {}
+
+    widen(fields, pa.array(values), ValueFormat(date_format="dd.MM.yyyy", **BERLIN))
+
+    assert fields_ddl(fields, unknown=None) == "`day` date, `skipped` string, `at` timestamp"
+
+
 def test_typed_read_renames_a_log_column_that_a_field_hides(tmp_path):
     log = Log(tmp_path)
     writer = log.written[log.add_partition(0)].writer
