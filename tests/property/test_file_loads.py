@@ -1,5 +1,6 @@
 """A load by columns gives the records, errors and advice of a reader that takes one row and one cell at a time."""
 
+import io
 import json
 from types import SimpleNamespace
 
@@ -9,7 +10,7 @@ import pytest
 
 from exactlog.core.text.decoding import InputError
 from exactlog.core.text.json_values import JsonSplitter
-from exactlog.inputs.reader import InputReader
+from exactlog.inputs.reader import InputOptions, InputReader
 from exactlog.pipeline.connection import connection_to
 from exactlog.pipeline.load import file_reader
 from exactlog.pipeline.load.plan import LoadOptions, plan_load
@@ -110,3 +111,13 @@ def test_load_by_columns_equals_a_load_by_rows(tmp_path, monkeypatch, first_seed
                     patch.setattr(f"exactlog.{module}.CHUNK_BYTES", 701)
 
             assert outcome(load) == outcome_by_row(load), f"seed {seed}"
+
+
+def test_rows_that_all_look_like_unlabelled_totals_are_still_split_by_columns(monkeypatch):
+    monkeypatch.setattr("exactlog.pipeline.load.csv_columns.CHUNK_BYTES", 700)
+    stream = io.BytesIO(b"parent,note,n\n" + b",,1.5\n" * 1000)
+
+    chunks = list(file_reader.CsvColumns(stream, InputOptions(format="csv")))
+
+    assert [line for chunk in chunks for line in chunk.lines] == list(range(2, 1002))
+    assert all(isinstance(chunk.lines, range) for chunk in chunks[1:])

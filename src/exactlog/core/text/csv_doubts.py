@@ -128,10 +128,10 @@ def labelled_doubt(
 
 def closing_doubt(cells: Sequence[str], figures: FigureColumns) -> Doubt | None:
     """Recognize a note or a total by a first cell that is unlike those above. It is one only if no row follows."""
-    if not may_close(cells):
+    if not may_close(cells, figures):
         return None
     if not cells[0].strip():
-        return Doubt("a total", is_clear=False) if figures.has_rows and not figures.has_empty_first else None
+        return Doubt("a total", is_clear=False) if figures.has_rows else None
     if 0 not in figures or not _is_text(cells[0]):
         return None
     if is_blank(cells[1:]):
@@ -140,13 +140,15 @@ def closing_doubt(cells: Sequence[str], figures: FigureColumns) -> Doubt | None:
     return Doubt("a total", is_clear=bool(_STATISTIC.fullmatch(cells[0])))
 
 
-def may_close(cells: Sequence[str]) -> bool:
+def may_close(cells: Sequence[str], figures: FigureColumns) -> bool:
     """Return whether a row has lone text, or has only figures and empty cells after a label or an empty cell.
 
     A total leaves the columns empty that it cannot add up. A row such as `,17` has no such column, and is also how
     `GROUP BY` ends if a key is NULL.
     """
     first, *others = cells
+    if figures.has_empty_first and not first.strip():
+        return False
     filled = list(filter(str.strip, others))
     if not filled:
         return not FIGURE.fullmatch(first)

@@ -63,7 +63,7 @@ class CsvColumns:
             lines = lines[1:]
         figures = self.reader.figures
         others = {index: _without_figures(table.column(index).combine_chunks()) for index in figures.watched}
-        if not lines or (0 in others and may_close([column[-1].as_py() for column in table.columns])):
+        if not lines or (0 in others and may_close([column[-1].as_py() for column in table.columns], figures)):
             return False
         # A figure starts no blank row, total or note. It can start a repeat of the header only if that has one.
         may_be_odd = 0 not in others or len(others[0]) or FIGURE.fullmatch(layout.header[0])
