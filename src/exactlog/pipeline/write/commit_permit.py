@@ -38,6 +38,7 @@ class CommitPermit(Struct, frozen=True):
 
     @classmethod
     def create(cls, parent: str) -> Self:
+        Path(parent).mkdir(parents=True, exist_ok=True)  # A cleaner of /tmp deletes it under a session that rests.
         permit = cls(tempfile.mkdtemp(prefix=".exactlog-permit-", dir=parent))
         permit._file("pending").touch()
         return permit

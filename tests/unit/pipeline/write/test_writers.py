@@ -520,6 +520,15 @@ def test_plain_write_commits_only_with_its_permit(options, task, tmp_path, monke
     assert (permit.outcome(timeout_s=0), values_of(options)) == expected
 
 
+def test_permit_is_created_after_a_cleaner_has_deleted_sparks_temporary_directory(tmp_path):
+    permit = CommitPermit.create(str(tmp_path / "spark" / "files"))
+
+    with permit.used():
+        pass
+
+    assert permit.outcome(timeout_s=0) == "committed"
+
+
 def test_write_with_a_version_ignores_its_permit(options, task, tmp_path):
     task(batch=None, query=None)
 
