@@ -106,6 +106,11 @@ class BrokerSource:
                 if self._topics or not attempts_left:
                     raise
 
+    def require_response(self, *, deadline_ms: int) -> None:
+        """Raise `UnavailableError` unless a broker responds soon."""
+        settings = replace(self._settings, deadline_ms=deadline_ms)
+        self._run(retry(f"read from {self.bootstrap}", self._attempt_topics, settings))
+
     def histories(self, topic_partitions: Collection[TopicPartition]) -> Mapping[TopicPartition, PartitionHistory]:
         return self._run(self._histories.describe_histories(topic_partitions))
 

@@ -1,7 +1,7 @@
 """A batch read behind an open transaction waits, and then fails."""
 
 import time
-from contextlib import closing
+from contextlib import ExitStack, closing
 from datetime import timedelta
 from functools import partial
 from types import SimpleNamespace
@@ -161,6 +161,26 @@ def test_export_that_cannot_count_keeps_its_rows_and_reports_unread_as_unknown(l
     report = export_parquet(SparkInProcess(), **log, target=tmp_path / "table")
 
     assert (report.rows, report.unread, report.unread_is_exact) == (1, None, False)
+
+
+def test_following_export_that_is_stopped_with_its_broker_does_not_wait_for_it(tmp_path, caplog):
+    with ExitStack() as running:
+        broker = running.enter_context(Broker())
+        broker.produce("orders", "x")
+        log = {"bootstrap": broker.bootstrap_servers, "topics": ["orders"]}
+        lines = []
+
+        def is_stopping():
+            if is_done := any("wave 1 of" in each for each in lines):
+                running.close()
+            return is_done
+
+        report = export_parquet(
+            SparkInProcess(), **log, target=tmp_path, follow=True, progress=lines.append, is_stopping=is_stopping
+        )
+
+    assert (report.rows, report.unread) == (1, None)
+    assert "2000 ms" in caplog.text
 
 
 def test_separate_topics_wait_briefly_and_only_the_blocked_one_is_named(broker, log, writer, waits):

@@ -83,6 +83,8 @@ _log = logging.getLogger("exactlog.pipeline")
 _UPSERT_BYTES_PER_CORE: Final = 128 * 1024 * 1024
 """Limits the log in one merge, because one task holds all its records of a key."""
 _REPLANS_MAX: Final = 5
+_STOP_CONTACT_MS: Final = 2_000
+"""A following export is often stopped together with its broker, and must exit within its own grace period."""
 
 Progress = Callable[[str], None]
 """A callback that receives one line of progress at a time."""
@@ -192,6 +194,8 @@ class Export:
     def finish(self) -> bool:
         """Measure what the table still lacks, for the report. Return False if the log cannot be read now."""
         try:
+            if self._settings.follow and not isinstance(self._source, PathSource):
+                self._source.require_response(deadline_ms=_STOP_CONTACT_MS)
             extents = self._source.extents()
             if self._settings.is_newest and not self._settings.follow:
                 self._tally.saw(extents)
