@@ -40,7 +40,8 @@ WRITERS: Final = {
     "table": "write_table_fixture",
 }
 """The module in `RECORDS` that writes each kind of archive. The tests find a release's archives by their names."""
-_OLDEST_BROKER: Final = Version("0.4.0")
+_LASTING_BROKERS: Final = (Version("0.4.0"), Version("1.1.0"))
+"""The tests need 0.4.0 for its older cluster link, and 1.1.0 for the defaults of release 1."""
 _NOT_IN_BROKER: Final = ("eos", "http", "journal", "pipeline", "sql", "testing", "wal")
 _VERSION: Final = re.compile(r"\d+\.\d+\.\d+(rc\d+)?")
 
@@ -84,14 +85,13 @@ def outdated_brokers(folder: Path, *, previous: str) -> list[Path]:
     """Return the archives that a new release no longer needs.
 
     Users upgrade from the previous release. If that was a candidate, most of them still run the last final release.
-    The oldest broker stays too, because it tests the upgrade from an older cluster link.
     """
     archives = {
         Version(path.name.removeprefix("broker_").removesuffix(".tar.xz")): path
         for path in folder.glob("broker_*.tar.xz")
     }
     finals = [version for version in archives if not version.is_prerelease]
-    kept = {_OLDEST_BROKER, Version(previous), max(finals, default=None)}
+    kept = {*_LASTING_BROKERS, Version(previous), max(finals, default=None)}
     return [path for version, path in archives.items() if version not in kept]
 
 

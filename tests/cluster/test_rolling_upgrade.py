@@ -1,7 +1,7 @@
 """A cluster of an earlier release is upgraded one member at a time, under load.
 
 Each archive has a release's package, without its libraries and HTTP server. `make release` keeps those of the two
-newest releases, and of the last final one. The archive of 0.4.0 stays, because it does not know the rewrite header.
+newest releases, of the last final one, of 1.1.0, and of 0.4.0, which does not know the rewrite header.
 """
 
 import pytest
@@ -86,7 +86,7 @@ def test_rolling_upgrade_keeps_every_transaction_and_offset(tmp_path, etcd, arch
         check()
 
 
-@pytest.mark.parametrize("archive", [each for each in released_archives("broker") if "_1." in each])
+@pytest.mark.parametrize("archive", [each for each in released_archives("broker") if "_0." not in each])
 def test_upgraded_follower_rolls_back_on_its_own_directory(tmp_path, etcd, archive):
     old = tmp_path / "old"
     unpack(ARCHIVES / archive, old)

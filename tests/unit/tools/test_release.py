@@ -70,6 +70,15 @@ def test_brokers_of_the_previous_and_the_last_final_release_are_kept(tmp_path, p
     assert {path.name for path in found} == {f"broker_{version}.tar.xz" for version in outdated}
 
 
+def test_brokers_that_a_test_names_exist_and_outlast_the_next_release():
+    sources = (path.read_text() for path in (PROJECT / "tests").rglob("test_*.py") if not path.samefile(__file__))
+    named = {name for source in sources for name in re.findall(r"broker_[\d.]+\.tar\.xz", source)}
+    outdated = {path.name for path in release.outdated_brokers(PROJECT / ARCHIVES, previous=__version__)}
+
+    assert named
+    assert named <= set(released_archives("broker")) - outdated
+
+
 @pytest.mark.slow
 def test_release_records_the_new_version_and_deletes_an_outdated_broker(project):
     release.release(project, "99.0.0rc1")
