@@ -29,7 +29,9 @@ def stopped(tmp_path_factory):
     """The data directory of a stopped broker, with a three-partition compacted topic and an ordinary topic."""
     directory = tmp_path_factory.mktemp("log") / "data"
     with Broker(data_dir=directory) as broker, RawClient(broker.port) as raw:
-        keyed = raw.create_topic("keyed", partitions=PARTITIONS, cleanup_policy="compact", segment_bytes=300)
+        # With a version for each record, the partitions end at the same version, however slow the machine is.
+        settings = {"cleanup_policy": "compact", "segment_bytes": 300, "delta_publish_before_ack": "true"}
+        keyed = raw.create_topic("keyed", partitions=PARTITIONS, **settings)
         for number in range(60):
             record = NewRecord(b"%d" % number, b"key-%d" % (number % 7), timestamp_ms=1_700_000_000_000 + number)
             assert raw.produce(keyed, build_batch([record]), partition=number % PARTITIONS).error_code == 0
@@ -98,7 +100,7 @@ def test_compacted_topic_and_its_older_versions_are_readable(spark, directory):
         for number in range(PARTITIONS)
         for record in open_table(directory / f"topic=keyed-part={number}").read()
     )
-    version = min(version for name, version in before.items() if name.startswith("topic=keyed"))
+    (version,) = {version for name, version in before.items() if name.startswith("topic=keyed")}
     assert len(rows(versionAsOf=str(version))) == 60
 
 
