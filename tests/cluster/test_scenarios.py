@@ -122,6 +122,7 @@ def snapshot_from_just_before_a_member_left(world):
 
 
 def snapshot_newer_than_the_stored_position(world):
+    world.network.prompt_fraction = 1  # a change of the in-sync set would store a newer position
     stored = world.cluster.committed
     world.run_until(lambda: world.cluster.committed != stored, step_s=0.01)
     write(world, 2)
@@ -195,6 +196,8 @@ def assert_node_1_replaces_node_2(world):
 
 def entry_in_doubt_and_a_first_manifest_with_a_damaged_file(world):
     leave_an_entry_in_doubt(world, holders=[1, 3])
+    world.is_loaded = False  # the workload might delete the damaged file
+    world.replicas[2].applier.settle()  # a replay of the log might rewrite it
     world.upgrade_with_damage()
     for node_id in (1, 2):
         world.start(node_id)
@@ -267,6 +270,7 @@ def follower_with_a_hung_disk(world):
 
 def follower_with_a_slow_disk(world):
     world.network.prompt_fraction = 1
+    world.deletes_topics = False  # a deletion waits for all pending syncs, so the disk would count as hung
     world.slow_until[3] = math.inf, 0.4
     world.run_until(lambda: world.in_sync == [1, 2], seconds_max=10)
     assert assert_keeps_its_speed(world) == (1, 2)

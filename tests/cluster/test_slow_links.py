@@ -153,8 +153,8 @@ def test_member_that_is_slower_than_the_writes_is_named_and_keeps_limited_hints(
         warm_up(world)
         view = start_slow_copy(world, bytes_per_second=2_000)
         data_bytes = 0
-        for _ in range(60):
-            world.scheduler.run_for(1)
+        for _ in range(1_200):
+            world.scheduler.run_for(0.05)  # a copy may start at a peak of the data that lasts for one entry
             data_bytes = max(data_bytes, sum(len(content or b"") for content in world.files(1).values()))
             assert view.status().hint_bytes <= CONFIG.cluster_hints_bytes + data_bytes
 

@@ -47,8 +47,8 @@ class Promised:
 class Workload:
     """One leader's broker. All leaders share `promised`, the topics that must exist by id, and the `deleted` ids."""
 
-    def __init__(self, scheduler, leader, promised, deleted, *, events):
-        self._events, self._deleted = events, deleted
+    def __init__(self, scheduler, leader, promised, deleted, *, events, may_delete):
+        self._events, self._deleted, self._may_delete = events, deleted, may_delete
         self._scheduler, self._chance, self._leader, self._promised = scheduler, scheduler.chance, leader, promised
         self._filesystem = ReplicatedFilesystem(leader.replica.files, leader.commit)
         self._engine = ClusterEngine(self._filesystem)
@@ -150,11 +150,11 @@ class Workload:
         partition = self._chance.choice(PARTITIONS[1:])
         if partition not in self._logs:
             self._create(partition)
-            return
-        topic_id, _ = self._logs.pop(partition)
-        self._promised.pop(topic_id, None)
-        self._deleted.add(topic_id)
-        self._store.remove_deleted(self._store.remove(partition, topic_id))
+        elif self._may_delete():
+            topic_id, _ = self._logs.pop(partition)
+            self._promised.pop(topic_id, None)
+            self._deleted.add(topic_id)
+            self._store.remove_deleted(self._store.remove(partition, topic_id))
 
     def _create(self, partition):
         topic_id = UUID(int=self._chance.getrandbits(128))

@@ -129,7 +129,7 @@ class World:
         self.members = {}
         self.count = Count() if has_broker else None
         self.victim, self.snapshot, self.replicas = self.chance.choice(NODE_IDS), None, {}
-        self.is_loaded, self.finished = True, []
+        self.is_loaded, self.deletes_topics, self.finished = True, True, []
         first = ClusterState(cluster_id="c", history="h", epoch=1, leader=None, in_sync=(), members=())
         self.etcd.memory.compare_and_set(0, first)
         for node_id in NODE_IDS:
@@ -205,7 +205,14 @@ class World:
             workload = (
                 Transactions(self.scheduler, running, leading, self.count)
                 if self.count
-                else Workload(self.scheduler, leading, self.promised, self.deleted, events=self.events)
+                else Workload(
+                    self.scheduler,
+                    leading,
+                    self.promised,
+                    self.deleted,
+                    events=self.events,
+                    may_delete=lambda: self.deletes_topics,
+                )
             )
             if workload.run(lambda: self.is_loaded and leading not in handing_over):
                 if leading in handing_over:
