@@ -13,6 +13,7 @@ from exactlog.core.protocol.messages.api_versions import ApiVersionsRequest
 from exactlog.core.protocol.messages.fetch import FetchRequest, ForgottenTopic
 from exactlog.core.protocol.messages.list_groups import ListGroupsRequest
 from exactlog.core.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
+from exactlog.core.protocol.messages.offset_commit import DELAY_REPORT_PARTITION
 from exactlog.testing import Broker, BrokerNotRunningError, ErrorCode
 from tests.support.raw_client import BY_ID, ConnectionClosed, RawClient, batch_of, fetch_request, produce_request
 from tests.support.raw_groups import Member, commit, form_group
@@ -186,6 +187,14 @@ def test_fault_can_select_a_group(broker, raw, topic):
 
     assert commit(raw, "mine", topic, 1) == ErrorCode.NOT_COORDINATOR
     assert commit(raw, "yours", topic, 1) == ErrorCode.NONE
+
+
+def test_delay_report_of_a_processor_does_not_use_up_a_fault_for_offset_commits(broker, raw, topic):
+    assert commit(raw, "reporting", topic, 1) == ErrorCode.NONE
+    broker.faults.fail("OffsetCommit", ErrorCode.NOT_COORDINATOR, times=1)
+
+    assert commit(raw, "reporting", topic, 60_000, partition=DELAY_REPORT_PARTITION) == ErrorCode.NONE
+    assert commit(raw, "reporting", topic, 2) == ErrorCode.NOT_COORDINATOR
 
 
 def test_fault_can_select_a_client(broker, raw, topic):
