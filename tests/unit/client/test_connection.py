@@ -258,3 +258,18 @@ async def test_acks_0_request_is_flushed_before_close(kilobytes):
                 await connection.send_without_response(request_of(kilobytes), version=1)
             await connection.close()
             assert (await reading).count(b"x" * 1_000) == 3 * kilobytes
+
+
+@pytest.mark.parametrize("turns", range(5))
+@pytest.mark.parametrize("has_response", [True, False])
+async def test_request_in_any_turn_of_the_event_loop_after_a_reset_reports_the_lost_connection(turns, has_response):
+    async with narrow_connection() as (connection, theirs):
+        await connection.send_without_response(request_of(1), version=1)
+        theirs.close()  # with unread data, this resets the connection
+        for _ in range(turns):
+            await asyncio.sleep(0)
+
+        request = partial(connection.request, response=MetadataResponse)
+        with pytest.raises(UnavailableError, match="connection lost"):
+            await (request if has_response else connection.send_without_response)(request_of(1), version=1)
+        await connection.close()

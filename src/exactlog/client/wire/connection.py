@@ -309,7 +309,7 @@ class WireConnection:
 
     async def _flush(self) -> None:
         transport = self._writer.transport
-        if transport is self._socket_transport:
+        if transport is self._socket_transport and not transport.is_closing():
             transport.set_write_buffer_limits(0)  # flush fully, so that a close cannot drop it
         await self._drain()
         while self._socket_transport.get_write_buffer_size():  # asyncio's TLS cannot wait for the buffer below it
@@ -421,7 +421,10 @@ class WireConnection:
             correlation_id=self._correlation_id,
             client_id=self._client_id,
         )
-        self._writer.writelines(frame_request(header, request))
+        # A transport closes a turn or two before `_receive` learns why. In between, uvloop raises RuntimeError for a
+        # write. The caller's next wait reports the real cause.
+        if not self._writer.is_closing():
+            self._writer.writelines(frame_request(header, request))
         return self._correlation_id
 
     async def _drain(self) -> None:
