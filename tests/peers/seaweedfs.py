@@ -52,11 +52,23 @@ class SeaweedFS(S3Endpoint):
             config=Config(proxies={}, retries={"max_attempts": 0}),
         )
 
-    def create_bucket(self, name: str | None = None) -> str:
-        """Create a bucket and return its name, which is a new one by default."""
-        name = name or f"bucket-{uuid4().hex[:12]}"
-        self.client.create_bucket(Bucket=name)
-        return name
+    def create_bucket(self) -> str:
+        """Create an empty bucket that accepts writes, and return its name."""
+        return wait_until(self.try_new_bucket)
+
+    def try_new_bucket(self) -> str | None:
+        """Create a bucket, and return its name if it has stored an object.
+
+        The S3 port can open before the volume server has joined. Also, a bucket's first write creates its volumes, and
+        a heartbeat in that moment can leave the master without a writable one.
+        """
+        name = f"bucket-{uuid4().hex[:12]}"
+        with suppress(BotoCoreError, ClientError):
+            self.client.create_bucket(Bucket=name)
+            self.client.put_object(Bucket=name, Key="probe", Body=bytes(4096))
+            self.client.delete_object(Bucket=name, Key="probe")
+            return name
+        return None
 
 
 @contextmanager
@@ -81,7 +93,7 @@ def running_seaweedfs() -> Iterator[SeaweedFS]:
         ):
             try:
                 server = SeaweedFS(ports[0])
-                wait_until(lambda: process.poll() is not None or _stores_objects(server), timeout_s=180)
+                wait_until(lambda: process.poll() is not None or server.try_new_bucket(), timeout_s=180)
                 if process.poll() is not None:
                     raise RuntimeError(f"SeaweedFS exited with code {process.returncode}:\n{log.read_text()[-2000:]}")
                 yield server
@@ -90,11 +102,3 @@ def running_seaweedfs() -> Iterator[SeaweedFS]:
                 for port in ports:  # No flag moves these sockets.
                     for socket in Path("/tmp").glob(f"seaweedfs-*-grpc-{port}.sock"):
                         socket.unlink()
-
-
-def _stores_objects(server: SeaweedFS) -> bool:
-    """The S3 port can open before the volume server has joined, so only a write shows that all parts are ready."""
-    with suppress(BotoCoreError, ClientError):
-        server.client.put_object(Bucket=server.create_bucket(), Key="probe", Body=bytes(4096))
-        return True
-    return False
