@@ -67,9 +67,17 @@ def decode_records(buffer: Buffer, position: int = 0, *, header: BatchHeader | N
             than `RECORDS_DECOMPRESSED_BYTES_MAX`.
     """
     header = header or decode_header(buffer, position)
+    yield from _records_after(open_records(buffer, header, position), header)
+
+
+def records_of(header: BatchHeader, content: bytes) -> Iterator[Record]:
+    """Decode the decompressed records of a batch."""
+    return _records_after(RecordCursor(content, 0, header.record_count), header)
+
+
+def _records_after(cursor: RecordCursor, header: BatchHeader) -> Iterator[Record]:
     append_time_ms = header.max_timestamp if header.is_log_append_time else None
-    cursor = open_records(buffer, header, position)
-    yield from build_records(cursor, header.base_offset, header.base_timestamp, append_time_ms, Record)
+    return build_records(cursor, header.base_offset, header.base_timestamp, append_time_ms, Record)
 
 
 def open_records(buffer: Buffer, header: BatchHeader, position: int = 0) -> RecordCursor:

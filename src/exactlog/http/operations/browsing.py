@@ -24,7 +24,7 @@ from exactlog.core.log.positions import ReadPosition, check_continuity, check_po
 from exactlog.core.model.authorization import Operation
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.record.batch_format import DELETE_HORIZON_BIT
-from exactlog.core.record.record_format import Record, decompress_in_steps
+from exactlog.core.record.record_format import Record, decompress_in_steps, records_of
 from exactlog.http import limits
 from exactlog.http.caller import Caller
 from exactlog.http.event_ids import history_of
@@ -37,7 +37,6 @@ from exactlog.http.operations.log_scan import (
     batches_from,
     header_at,
     memory_of,
-    records_of,
 )
 from exactlog.http.operations.reads import STATES, check_online, readable_end
 from exactlog.http.operations.record_decoding import RecordDecoder

@@ -15,8 +15,7 @@ from exactlog.core.model.ids import Offset
 from exactlog.core.model.isolation_level import IsolationLevel
 from exactlog.core.record.batch_format import BATCH_OVERHEAD, BatchHeader
 from exactlog.core.record.control_record_format import decode_marker
-from exactlog.core.record.record_format import Record
-from exactlog.core.record.record_scan import RecordCursor, build_records
+from exactlog.core.record.record_format import Record, records_of
 from exactlog.http.limits import RECORD_BYTES_PER_READ_MAX, size_of
 from exactlog.storage.partition.partition_log import PartitionLog
 from exactlog.storage.segments.lookup import segment_of
@@ -113,13 +112,6 @@ def header_at(log: PartitionLog, offset: int) -> BatchHeader | None:
         return None
     header = segment.locate(offset)[1]
     return header if header.base_offset <= offset else None
-
-
-def records_of(header: BatchHeader, content: bytes) -> Iterator[Record]:
-    """Decode the decompressed records of a batch."""
-    append_time_ms = header.max_timestamp if header.is_log_append_time else None
-    cursor = RecordCursor(content, 0, header.record_count)
-    return build_records(cursor, header.base_offset, header.base_timestamp, append_time_ms, Record)
 
 
 def _batches(log: PartitionLog, content: Buffer, start: int, end: int) -> list[Batch]:

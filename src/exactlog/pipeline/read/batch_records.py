@@ -2,22 +2,16 @@
 
 from collections.abc import Iterator
 
-from msgspec.structs import replace
-
 from exactlog.core.model.errors import DamageError, DecodeError
-from exactlog.core.record.batch_format import BATCH_OVERHEAD, LENGTH_OVERHEAD, LOG_APPEND_TIME_BIT
 from exactlog.core.record.control_record_format import decode_marker
-from exactlog.core.record.record_format import Record, decode_records
+from exactlog.core.record.record_format import Record, records_of
 from exactlog.pipeline.read.source import VisibleBatch
 
 
 def visible_records(batch: VisibleBatch) -> Iterator[Record]:
     """Yield the records of a batch that are within its slice."""
-    content = bytes(BATCH_OVERHEAD) + batch.records
-    attributes = batch.header.attributes & LOG_APPEND_TIME_BIT  # The source has decompressed the records.
-    plain = replace(batch.header, attributes=attributes, batch_length=len(content) - LENGTH_OVERHEAD)
     return (
-        each for each in decode_records(content, header=plain) if batch.start_offset <= each.offset < batch.end_offset
+        each for each in records_of(batch.header, batch.records) if batch.start_offset <= each.offset < batch.end_offset
     )
 
 
