@@ -1,6 +1,7 @@
 """Writes that are deferred until their transaction coordinator responds: per-connection limits and ordering."""
 
 from threading import Thread
+from types import SimpleNamespace
 
 import pytest
 from msgspec.structs import replace
@@ -29,14 +30,24 @@ class Parked:
     def __init__(self, broker):
         self.broker = broker
         self.coordinator = broker._running_node().services.transactions
-        self.add_for_write = self.coordinator.add_for_write
         self.kept = []
         self.raw = RawClient(broker.port)
         self.topic = self.raw.create_topic("topic")
         self.raw.list_offset(self.topic, -1)  # opens the partition, which would otherwise pause the first write
         self.producer = TransactionalProducer(self.raw, "mine")
         assert self.producer.init() is NONE
-        self.coordinator.add_for_write = lambda *asked: self.kept.append(asked)
+        self.hold()
+
+    def hold(self):
+        """Put a stand-in between the writes and the coordinator, whose own methods are read-only when compiled."""
+        self.coordinator.writes._coordinator = SimpleNamespace(
+            add_for_write=lambda *asked: self.kept.append(asked),
+            is_ending=self.coordinator.is_ending,
+            abort_orphans=self.coordinator.abort_orphans,
+        )
+
+    def stop_holding(self):
+        self.coordinator.writes._coordinator = self.coordinator
 
     def send(self, count, *, size, acks):
         """Send `count` writes of `size` bytes from a thread, as fast as the broker reads them."""
@@ -68,10 +79,10 @@ class Parked:
 
         async def respond():
             kept, self.kept = self.kept, []
-            self.coordinator.add_for_write = self.add_for_write
+            self.stop_holding()
             for writer, partitions, then in kept:
                 if error is NONE:
-                    self.add_for_write(writer, partitions, then)
+                    self.coordinator.add_for_write(writer, partitions, then)
                 else:
                     then(error, lambda callback: callback(ErrorCode.NOT_COORDINATOR))
 
@@ -140,14 +151,14 @@ def test_rejected_writes_no_longer_count_against_the_limit(parked, acks):
         assert parked.raw.is_closed()
 
 
-def begin_where_nothing_is_known_of_it(parked, monkeypatch):
+def begin_where_nothing_is_known_of_it(parked):
     """Add the partition to the transaction. It has records of another producer, but no state for this one."""
-    with monkeypatch.context() as usual:
-        usual.setattr(parked.coordinator, "add_for_write", parked.add_for_write)
-        other = TransactionalProducer(parked.raw, "other")
-        assert other.init() is NONE
-        assert other.produce((parked.topic, 0, b"other")) == [NONE]
-        assert other.end(COMMIT) is NONE
+    parked.stop_holding()
+    other = TransactionalProducer(parked.raw, "other")
+    assert other.init() is NONE
+    assert other.produce((parked.topic, 0, b"other")) == [NONE]
+    assert other.end(COMMIT) is NONE
+    parked.hold()
     assert parked.producer.add((parked.topic, 0)) == [NONE]
 
 
@@ -156,8 +167,8 @@ def send_verified(parked, sequence):
     parked.raw.send(parked.producer.request((parked.topic, 0, b"%04d" % sequence)), WITHOUT_IMPLICIT_ADD)
 
 
-def test_batch_that_overtakes_the_first_during_verification_is_out_of_order(parked, monkeypatch):
-    begin_where_nothing_is_known_of_it(parked, monkeypatch)
+def test_batch_that_overtakes_the_first_during_verification_is_out_of_order(parked):
+    begin_where_nothing_is_known_of_it(parked)
     for sequence in (1, 0):
         send_verified(parked, sequence)
     wait_until(lambda: parked.kept)
@@ -170,8 +181,8 @@ def test_batch_that_overtakes_the_first_during_verification_is_out_of_order(park
 
 
 @pytest.mark.parametrize("error", [ErrorCode.CONCURRENT_TRANSACTIONS, ErrorCode.NOT_COORDINATOR])
-def test_first_batch_with_a_retriable_error_is_not_overtaken(parked, monkeypatch, error):
-    begin_where_nothing_is_known_of_it(parked, monkeypatch)
+def test_first_batch_with_a_retriable_error_is_not_overtaken(parked, error):
+    begin_where_nothing_is_known_of_it(parked)
     send_verified(parked, 0)
     wait_until(lambda: parked.kept)
     parked.let_go(error)
@@ -184,8 +195,8 @@ def test_first_batch_with_a_retriable_error_is_not_overtaken(parked, monkeypatch
     assert told == [ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, NONE, NONE]
 
 
-def test_any_sequence_is_accepted_after_the_first_batch_fails_permanently(parked, monkeypatch):
-    begin_where_nothing_is_known_of_it(parked, monkeypatch)
+def test_any_sequence_is_accepted_after_the_first_batch_fails_permanently(parked):
+    begin_where_nothing_is_known_of_it(parked)
     send_verified(parked, 0)
     wait_until(lambda: parked.kept)
     parked.let_go(ErrorCode.TRANSACTION_ABORTABLE)
