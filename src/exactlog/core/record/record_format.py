@@ -71,8 +71,14 @@ def decode_records(buffer: Buffer, position: int = 0, *, header: BatchHeader | N
 
 
 def records_of(header: BatchHeader, content: bytes) -> Iterator[Record]:
-    """Decode the decompressed records of a batch."""
-    return _records_after(RecordCursor(content, 0, header.record_count), header)
+    """Decode the decompressed records of a batch. Raises as `decode_records`."""
+    return _records_after(_first_cursor(header, content), header)
+
+
+def _first_cursor(header: BatchHeader, content: bytes) -> RecordCursor:
+    if header.record_count < 0:
+        raise DecodeError(f"the batch declares {header.record_count} records")
+    return RecordCursor(content, 0, header.record_count)
 
 
 def _records_after(cursor: RecordCursor, header: BatchHeader) -> Iterator[Record]:
@@ -85,11 +91,9 @@ def open_records(buffer: Buffer, header: BatchHeader, position: int = 0) -> Reco
     end = position + header.size_bytes
     if end > len(buffer):
         raise DecodeError(f"the batch needs {header.size_bytes} bytes, but {len(buffer) - position} remain")
-    if header.record_count < 0:
-        raise DecodeError(f"the batch declares {header.record_count} records")
     stored = memoryview(buffer)[position + BATCH_OVERHEAD : end]
     # A batch that compaction has emptied has nothing to decompress.
-    return RecordCursor(decompress(header.compression, stored) if stored else b"", 0, header.record_count)
+    return _first_cursor(header, decompress(header.compression, stored) if stored else b"")
 
 
 def decompress_in_steps(

@@ -9,12 +9,10 @@ from typing import TYPE_CHECKING, Final, Literal, NamedTuple, TypeAlias, assert_
 
 import msgspec
 
-from exactlog.core.codec.compression import COMPRESSION_MASK
 from exactlog.core.codec.zigzag import decode_varint
 from exactlog.core.model.errors import DecodeError
 from exactlog.core.model.ids import NO_TIMESTAMP
-from exactlog.core.record.batch_format import BATCH_OVERHEAD, LENGTH_OVERHEAD
-from exactlog.core.record.record_format import Record, decode_records
+from exactlog.core.record.record_format import Record, records_of
 from exactlog.pipeline.read.corruption import damage_at
 from exactlog.pipeline.read.record_positions import RecordPositions, SlowPathNeeded, join_ends, locate_fields
 from exactlog.pipeline.read.source import Slice, VisibleBatch
@@ -30,7 +28,6 @@ if TYPE_CHECKING:
 RecordColumn = Literal["key", "value", "headers", "timestamp"]
 RECORD_COLUMNS: Final[tuple[RecordColumn, ...]] = ("key", "value", "headers", "timestamp")
 
-_NO_ROOM = b"\0" * BATCH_OVERHEAD
 _MICROSECONDS: Final = 1_000  # Per millisecond.
 _TIMESTAMP_MS_MAX: Final = (2**63 - 1) // _MICROSECONDS  # The limit of Spark's timestamps, in year 294,247.
 _BASE_TIMESTAMP_MAX: Final = 2**62  # Above this, adding a delta could overflow 64 bits.
@@ -281,7 +278,7 @@ def _decode_one_by_one(gathered: Sequence[GatheredBatch], schema: "pa.Schema") -
     deltas: list[int] = []
     counts: list[int] = []
     for piece, batch in gathered:
-        seen = list(_records_of(piece, batch))
+        seen = list(_checked_records(piece, batch))
         records += seen
         deltas += [record.offset - batch.header.base_offset for record in seen]
         counts.append(len(seen))
@@ -315,17 +312,12 @@ def microseconds_of(timestamp_ms: int) -> int | None:
     return timestamp_ms * _MICROSECONDS
 
 
-def _records_of(piece: Slice, batch: VisibleBatch) -> Iterator[Record]:
+def _checked_records(piece: Slice, batch: VisibleBatch) -> Iterator[Record]:
     """Yield a batch's visible records. Raise `DamageError` if the batch is malformed."""
     stored = batch.header
-    opened = msgspec.structs.replace(
-        stored,
-        batch_length=BATCH_OVERHEAD - LENGTH_OVERHEAD + len(batch.records),
-        attributes=stored.attributes & ~COMPRESSION_MASK,
-    )
     last = stored.base_offset - 1
     try:
-        for record in decode_records(_NO_ROOM + batch.records, header=opened):
+        for record in records_of(stored, batch.records):
             if not last < record.offset < stored.next_offset:
                 raise DecodeError(
                     f"a record has offset {record.offset}, after {last} and in a batch of offsets "
