@@ -12,7 +12,7 @@ from functools import cache
 from importlib import import_module
 from typing import Any, Final
 
-TESTED_VERSIONS: Final = ((2, 6), (2, 16))
+TESTED_VERSIONS: Final = ((2, 6), (2, 17))
 """The oldest and the newest minor version of confluent-kafka."""
 _DISARMED_INTERVAL: Final = b"86399999"
 """Marks a consumer whose auto-commit was turned off here, so that it is rejected again."""
