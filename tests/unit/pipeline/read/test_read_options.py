@@ -3,11 +3,12 @@
 from datetime import UTC, datetime, timedelta
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.isolation_level import IsolationLevel
+from exactlog.core.model.time_units import reason_time_is_implausible
 from exactlog.pipeline.read.read_options import (
     READ_OPTION_NAMES,
     InvalidOptionError,
@@ -112,6 +113,7 @@ def test_path_on_another_file_system_is_rejected(text):
 
 
 @given(st.datetimes(NAIVE_EPOCH, NAIVE_EPOCH.replace(year=9999)), st.sampled_from(["", "Z", "+00:00", "+05:30"]))
+@example(NAIVE_EPOCH + timedelta(milliseconds=19870401600000), "")
 def test_timestamp_defaults_to_utc(instant, zone):
     shift = timedelta(hours=5, minutes=30) if zone == "+05:30" else timedelta()
     text = (instant + shift).isoformat() + zone
@@ -119,7 +121,10 @@ def test_timestamp_defaults_to_utc(instant, zone):
     expected = (instant - NAIVE_EPOCH) // timedelta(milliseconds=1)
 
     assert parse_read_options(PATH | {"timestampAsOf": text}).timestamp_as_of_ms == expected
-    assert parse_read_options(PATH | {"timestampAsOf": str(expected)}).timestamp_as_of_ms == expected
+    if (reason := reason_time_is_implausible(expected)) is not None:  # such as 19870401600000, in the year 2599
+        assert_rejected(PATH | {"timestampAsOf": str(expected)}, reason)
+    else:
+        assert parse_read_options(PATH | {"timestampAsOf": str(expected)}).timestamp_as_of_ms == expected
 
 
 @pytest.mark.parametrize("text", ["2026-11-27 10:00:00", "2026-11-27"])
