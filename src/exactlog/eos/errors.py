@@ -141,6 +141,7 @@ _NEEDS: dict[ErrorCode | None, str] = {
 }
 """The permissions behind each denial, which the client libraries do not name."""
 
+_CORRECT_CAUSE = "correct the cause, or the error will repeat"
 _NEW_PRODUCER = "close this producer and create one with the same transactional id"
 
 
@@ -162,6 +163,8 @@ def error_of(
         return RebalancedError(message, kafka_error=kafka_error, hint="the consumer was rewound; continue reading")
     if is_retriable:
         return RetriableError(message, kafka_error=kafka_error)
+    if kafka_error in _PERMANENT:
+        return AbortableError(message, kafka_error=kafka_error, hint=_CORRECT_CAUSE)
     is_expired = kafka_error is ErrorCode.INVALID_PRODUCER_ID_MAPPING
     hint = "the idle producer's transactional id had expired; run the block again" if is_expired else ""
     return AbortableError(message, kafka_error=kafka_error, hint=hint)
@@ -170,7 +173,7 @@ def error_of(
 def fatal_hint(kafka_error: ErrorCode | None) -> str:
     """Return the next step after an error that has made the producer unusable."""
     is_permanent = kafka_error in _PERMANENT
-    return f"correct the cause, or the error will repeat; then {_NEW_PRODUCER}" if is_permanent else _NEW_PRODUCER
+    return f"{_CORRECT_CAUSE}; then {_NEW_PRODUCER}" if is_permanent else _NEW_PRODUCER
 
 
 def missing_topic_error(topic: str) -> AbortableError:

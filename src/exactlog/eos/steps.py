@@ -289,7 +289,7 @@ class Steps:
         except FatalError as failure:
             await self._rewind_if_known(failure)
             if failure.kafka_error is ErrorCode.INVALID_TXN_STATE and isinstance(error, TransactionError):
-                # librdkafka also sends the abort if the first partition was denied, so that no transaction is open.
+                # librdkafka before 2.17 sends the abort even if the first partition was denied, so it fails.
                 code = error.kafka_error
                 raise FatalError(f"{error}; {failure}", kafka_error=code, hint=fatal_hint(code)) from error
             _report(failure, error)
