@@ -1,9 +1,11 @@
 """The order of a transaction's steps, and the handling of their failures."""
 
 import asyncio
+from functools import partial
 
 import pytest
 
+from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ConfigError, InvariantError
 from exactlog.eos import (
     AbortableError,
@@ -338,3 +340,15 @@ def test_invalid_timeout_and_retries_are_rejected(client, arguments):
 def test_blocking_client_that_suspends_is_a_bug():
     with pytest.raises(InvariantError):
         finished(asyncio.sleep(0))
+
+
+def test_abort_that_fails_after_a_denial_reports_the_denial(client):
+    """This is how librdkafka before 2.17 ends a transaction whose first partition was denied."""
+    client.fail("deliver", partial(AbortableError, kafka_error=ErrorCode.TOPIC_AUTHORIZATION_FAILED))
+    client.fail("abort", partial(FatalError, kafka_error=ErrorCode.INVALID_TXN_STATE))
+
+    with pytest.raises(FatalError, match="a record was not delivered") as caught:
+        run_block(client)
+
+    assert caught.value.kafka_error is ErrorCode.TOPIC_AUTHORIZATION_FAILED
+    assert caught.value.hint.startswith("correct the cause")
