@@ -24,6 +24,7 @@ from exactlog.pipeline.export.iceberg import rest as iceberg_rest
 from exactlog.pipeline.export.run import following
 from exactlog.pipeline.export.table.target import unknown_outcome
 from exactlog.pipeline.locations import StorageError
+from exactlog.pipeline.read import source_factory
 from exactlog.pipeline.typed.value_schema import ValueSchemaError
 from exactlog.testing import Broker
 from tests.peers.rest_catalog import running_rest_catalog
@@ -336,6 +337,25 @@ def test_value_that_needs_another_type_ends_the_export_and_names_its_option(brok
     follow(export_delta, iter(()), target=tmp_path, nulls=["NA"])
 
     assert Delta(tmp_path).rows().sort_by("_offset")["n"].to_pylist() == [1, None]
+
+
+def test_task_that_fails_closes_its_source_while_the_error_is_still_held(broker, follow, tmp_path, monkeypatch):
+    def steps():
+        broker.produce("orders", {"n": "NA"})
+        yield
+
+    def open_and_keep(*arguments):
+        opened.append(open_source(*arguments))
+        return opened[-1]
+
+    opened, open_source = [], source_factory.open_source
+    monkeypatch.setattr(source_factory, "open_source", open_and_keep)
+
+    with pytest.raises(ValueSchemaError) as caught:
+        follow(export_delta, steps(), target=tmp_path)
+
+    assert opened
+    assert [source for source in opened if source._runner is not None] == [], caught.value
 
 
 def test_value_that_is_not_json_and_a_field_with_only_nulls_do_not_stop_the_export(broker, follow, tmp_path, caplog):

@@ -41,7 +41,7 @@ from exactlog.pipeline.export.run.hidden_topics import HiddenTopicWatch, topics_
 from exactlog.pipeline.export.run.positions import ExportPositions, OutdatedPlanError
 from exactlog.pipeline.export.run.report import Tally
 from exactlog.pipeline.export.run.table_schema import TableSchema
-from exactlog.pipeline.export.run.tasks import Reader, RecordCounts, read_slices, write_rows
+from exactlog.pipeline.export.run.tasks import Reader, RecordCounts, copy_rows, given_rows, read_slices
 from exactlog.pipeline.export.run.unread import count_unread
 from exactlog.pipeline.export.run.value_options import option_bits
 from exactlog.pipeline.export.settings import ExportSettings
@@ -428,7 +428,7 @@ class Export:
         if self._mirrors is not None:
             columns = replace(columns, decode_events=self._mirrors.decoder)
         layout = self._target.layout()
-        read: Reader = iter
+        read: Reader = given_rows
         if self._settings.connector == KAFKA:
             inputs = rows_between(self._spark, options, slices).select(*columns.read_type.fieldNames())
         else:
@@ -437,7 +437,7 @@ class Export:
             read = partial(read_slices, tasks=tasks, options=options, schema=columns.read_schema)
         if self._schema.transformation is not None:
             return self._schema.transformation.write(inputs, read, columns, layout)
-        results = collect_results(inputs, lambda rows: write_rows(read(rows), layout=layout, columns=columns))
+        results = collect_results(inputs, partial(copy_rows, read=read, layout=layout, columns=columns))
         files = [file for written in results for file in written]
         return files, files
 

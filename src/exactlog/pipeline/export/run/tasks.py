@@ -1,7 +1,7 @@
 """The tasks' side of an export: reads slices of the log, builds the table's rows, and reports the files written."""
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterable, Sequence
 from contextlib import closing
 from typing import TYPE_CHECKING, Final, TypeAlias
 
@@ -20,8 +20,8 @@ from exactlog.pipeline.worker_warnings import warn_from_worker
 if TYPE_CHECKING:
     import pyarrow as pa
 
-Reader: TypeAlias = Callable[["Iterable[pa.RecordBatch]"], "Iterator[pa.RecordBatch]"]
-"""Turns the input of a task into rows of the log."""
+Reader: TypeAlias = Callable[["Iterable[pa.RecordBatch]"], "Generator[pa.RecordBatch]"]
+"""Turns the input of a task into rows of the log. Close the result, because it may hold a connection to the broker."""
 
 _AFTER_MISFIT: Final = (
     "These records were not committed, and the export cannot change that type. Export into a new target, whose types "
@@ -40,7 +40,7 @@ class RecordCounts(msgspec.Struct):
 
 def read_slices(
     indexes: "Iterable[pa.RecordBatch]", *, tasks: Sequence[Sequence[Slice]], options: ReadOptions, schema: "pa.Schema"
-) -> "Iterator[pa.RecordBatch]":
+) -> "Generator[pa.RecordBatch]":
     """Yield the rows of the tasks with the given numbers."""
     from exactlog.pipeline.read.source_factory import open_source  # noqa: PLC0415  imported only in workers that read
 
@@ -48,6 +48,19 @@ def read_slices(
         for index in (number.as_py() for batch in indexes for number in batch.column(0)):
             with closing(open_source(options, schema.names)) as source:
                 yield from read_rows(source, tasks[index], schema)
+
+
+def given_rows(rows: "Iterable[pa.RecordBatch]") -> "Generator[pa.RecordBatch]":
+    """Yield the input of a task that already consists of rows of the log."""
+    yield from rows
+
+
+def copy_rows(
+    inputs: "Iterable[pa.RecordBatch]", *, read: Reader, layout: FileLayout, columns: ExportColumns
+) -> list[WrittenFile]:
+    """Read a task's rows, and write them to files."""
+    with closing(read(inputs)) as rows:
+        return write_rows(rows, layout=layout, columns=columns)
 
 
 def write_rows(rows: "Iterable[pa.RecordBatch]", *, layout: FileLayout, columns: ExportColumns) -> list[WrittenFile]:

@@ -5,6 +5,7 @@ and the positions are committed as without a transform, which keeps the export e
 """
 
 from collections.abc import Iterable, Iterator
+from contextlib import closing
 from functools import partial
 from typing import Final, TypeAlias
 from uuid import uuid4
@@ -196,8 +197,8 @@ def _build_rows(
 ) -> Iterator[pa.RecordBatch]:
     """Yield the input of the transform. Corrupt values are counted here, because a filter would hide them."""
     counts = RecordCounts()
-    with preserve_hints():
-        for records in map(in_utc, read(inputs)):
+    with preserve_hints(), closing(read(inputs)) as batches:
+        for records in map(in_utc, batches):
             if not counts.row_counts:  # Spark sends the accumulator, with these counts, when the task ends.
                 totals.add({tuple(records[name][0].as_py() for name in ("topic", "partition", "offset")): counts})
             rows = columns.build(records)
