@@ -123,7 +123,7 @@ def test_records_that_arrive_interleaved_are_grouped_by_partition():
     arrivals = [Message("orders", number % 2, number // 2) for number in range(4)]
     assignment = Assignment(SimpleNamespace(poll=lambda _: arrivals.pop(0)), WaitReasons("billing"), pytest.fail)
     for index in (1, 0):
-        assignment.begin(("orders", index))
+        assignment.begin(("orders", index), 0)
     list(assignment.poll(0, 4))
 
     ready = [(each.record.partition(), each.record.offset()) for each in assignment.ready_by_partition()]

@@ -70,7 +70,7 @@ class LogEnds:
             partition.silent_at = None
         if partition.silent_at is not None or partition.is_out_of_range:
             return False
-        if partition.history is None:  # it could not be started
+        if partition.is_start_unknown:
             return True
         end = partition.stable_end or 0
         # Only the consumer's position passes the markers and the aborted records before the end.

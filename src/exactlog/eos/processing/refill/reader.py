@@ -50,8 +50,8 @@ class RangeReader:
         self.retries = job.options.retries + len(job.options.delays.steps_ms)
         self.assignment = Assignment(self._consumer, job.waits, self._handle_event)
         self._merge = TimeMerge(self.assignment, job.options.delays, time_ms)
-        for key in ranges:
-            self.assignment.begin(key)
+        for key, offsets in ranges.items():
+            self.assignment.begin(key, offsets.start)
 
     def poll(self) -> set[PartitionKey]:
         """Read up to a batch of records, and return the partitions that have shown a record or their end.
