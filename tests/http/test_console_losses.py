@@ -3,14 +3,17 @@
 
 import os
 import re
+import shlex
 import shutil
 import subprocess
+from contextlib import contextmanager
 from unittest.mock import AsyncMock
 
 import pytest
 from confluent_kafka import Consumer, TopicPartition
 
 from demo.served_broker import EXACTLOG, ServedBroker
+from exactlog.cli.main import main
 from exactlog.client.deletion_forecast import forecast_retention
 from exactlog.client.deletion_report import describe_forecast
 from exactlog.core.text.quantities import setting_in_units
@@ -39,13 +42,13 @@ def test_deletion_of_a_delayed_or_retry_topic_counts_what_waits(broker, http, pa
 
     page.goto(f"/topics/{topic_name}/delete")
 
-    noun = "retries" if "retry" in topic_name else "delayed records"
-    expect(page.locator(".notice:visible")).to_have_text(f"shop loses the {noun} that wait here: 2.")
+    noun = "waiting retries" if "retry" in topic_name else "delayed records"
+    expect(page.locator(".notice:visible")).to_have_text(f"Group shop loses 2 {noun}.")
 
 
 @in_browser
 def test_deletions_count_the_pending_letters_of_a_processor(broker, http, page, expect, *, monkeypatch, tmp_path):
-    monkeypatch.setattr("exactlog.http.console.losses._PAGE_RECORDS", 2)
+    monkeypatch.setattr("exactlog.client.pending_letters.SAMPLED_OFFSETS", 2)
     processor = shop(broker, handle=fail, retries=0, dead_letter_topic="failed")
     for _ in range(5):
         produce(broker, "shop-orders")
@@ -55,7 +58,7 @@ def test_deletions_count_the_pending_letters_of_a_processor(broker, http, page, 
     expect(page.locator("main")).to_contain_text("Its pending dead letters in failed: 5.")
     check_screen(page, tmp_path / "group")
     page.goto("/topics/failed/delete")
-    expect(page.locator("main")).to_contain_text("shop loses the dead letters that wait here for a redrive: 5.")
+    expect(page.locator("main")).to_contain_text("Group shop loses 5 dead letters that wait for a redrive.")
 
     redrive(broker, "shop", "failed")
     assert "dead letters" not in text_of(http, "/topics/failed/delete") + text_of(http, "/group/delete?id=shop")
@@ -69,7 +72,7 @@ def test_deletions_of_a_share_group_and_of_its_letters_name_their_effects(broker
     correction(http, queue, 1, "B")()
 
     page.goto(f"/topics/{queue.letter_topic.name}/delete")
-    expect(page.locator("main")).to_contain_text("wait here for a redrive: 2.")
+    expect(page.locator("main")).to_contain_text("loses 2 dead letters that wait for a redrive.")
     broker.configure_group(queue.group, {"share.auto.offset.reset": "earliest"})
     page.goto(f"/group/delete?id={queue.group}")
     expect(page.locator("main")).to_contain_text("Its next worker runs every job again")
@@ -177,9 +180,8 @@ def test_retention_within_a_delay_names_the_processor(broker, http, page, expect
 
     forecast = preview(page, url, "30m")
 
-    expect(forecast.locator(".notice")).to_contain_text(
-        "Group shop can lose 2 unread records, because its delay of 30m"
-    )
+    noun = "waiting retries" if "retry" in topic_name else "delayed records"
+    expect(forecast.locator(".notice")).to_contain_text(f"Group shop can lose 2 {noun}, because its delay of 30m")
     expect(preview(page, url, "31m").locator(".notice")).to_have_text("No group loses an unread record now.")
 
 
@@ -237,7 +239,7 @@ def test_user_with_few_rights_changes_a_retention_and_sees_no_hidden_group(brows
         with browser.new_context(http_credentials=credentials, ignore_https_errors=True) as context:
             page = context.new_page()
             page.goto(f"{secured.http_url}/topics/usage/delete")
-            expect(page.locator("main")).to_contain_text("not counted: you may not read the topic")
+            expect(page.locator("main")).to_contain_text("Topic usage may have dead letters that were not counted")
 
             forecast = preview(page, f"{secured.http_url}/topics/usage/setting?key=retention.ms", "1s")
             expect(forecast).to_contain_text("any group that you may not describe is unknown")
@@ -248,8 +250,9 @@ def test_user_with_few_rights_changes_a_retention_and_sees_no_hidden_group(brows
             expect(page.get_by_role("status")).to_have_text("The topic was changed.")
 
 
-@in_browser
-def test_retention_frees_a_really_full_file_system_and_keeps_unread_records(page, expect, tmp_path):
+@contextmanager
+def full_disk(tmp_path, config):
+    """Yield a broker whose topic `clicks`, with these settings, has filled a file system of its own."""
     disk = tmp_path / "disk"
     disk.mkdir()
     as_root = ["--map-root-user"] if os.geteuid() else []
@@ -261,10 +264,37 @@ def test_retention_frees_a_really_full_file_system_and_keeps_unread_records(page
     options += ["--set=file.delete.delay.ms=0"]
     command = [*private, str(EXACTLOG)]
     with ServedBroker(disk / "data", log=tmp_path / "broker.log", options=options, command=command) as served:
-        url, http = served.ready["http_url"], Http(served.ready["http_url"])
-        assert http.post("topics", {"name": "clicks", "config": {"segment.bytes": "2000000"}}).status == 201
+        assert Http(served.ready["http_url"]).post("topics", {"name": "clicks", "config": config}).status == 201
         while write(served.address, ["clicks"] * 20, 500_000) != {"KAFKA_STORAGE_ERROR"}:
             pass
+        yield served
+
+
+@in_browser
+@pytest.mark.parametrize("index", [0, 1], ids=["trim", "archive"])
+def test_size_limit_that_cannot_free_a_full_disk_gives_the_command_that_does(page, expect, tmp_path, capsys, index):
+    with full_disk(tmp_path, {}) as served:
+        forecast = preview(page, f"{served.ready['http_url']}/topics/clicks/setting?key=retention.bytes", "10MB")
+        expect(forecast).to_contain_text("The disk is full, so the broker rejects the writes")
+        expect(forecast).not_to_contain_text("after up to")
+        press(page, "Save")
+        expect(page.locator("#size")).to_contain_text("The disk is full")
+        command = page.locator("#size code", has_text="exactlog topic trim").all_inner_texts()[index]
+        page.goto("about:blank")
+        assert main(["-b", served.address, "topic", "alter", "clicks", "-c", "retention.bytes=10MB"]) == 0
+        assert f"`{command}`" in capsys.readouterr().err
+
+        arguments = shlex.split(command.replace("URL", str(tmp_path / "archive")))[1:]
+        assert main(["-b", served.address, *arguments, "--yes"]) == 0
+
+        wait_until(lambda: write(served.address, ["clicks"], 100) == {"OK"})
+        assert (tmp_path / "archive").exists() == bool(index)
+
+
+@in_browser
+def test_retention_frees_a_really_full_file_system_and_keeps_unread_records(page, expect, tmp_path):
+    with full_disk(tmp_path, {"segment.bytes": "2000000"}) as served:
+        url, http = served.ready["http_url"], Http(served.ready["http_url"])
         position = http.get("topics/clicks").json["partitions"][0]["end_offset"] - 10
         offsets = {"offsets": [{"topic": "clicks", "offset": position}]}
         assert http.request("PUT", "groups/billing/offsets", offsets).status == 200

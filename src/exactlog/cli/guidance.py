@@ -25,7 +25,7 @@ EXAMPLES: Final = {
     "topic describe": ("orders",),
     "topic alter": ("orders -p 6 -c retention.ms=30d", "orders -c retention.ms=1d --dry-run"),
     "topic trim": ("orders --to @-7d --dry-run", "orders --to @-90d --archive s3://history/orders/2026-10 --yes"),
-    "topic delete": ("orders --yes",),
+    "topic delete": ("orders --dry-run", "orders --yes"),
     "group": ("list", "describe billing"),
     "group list": ("--json",),
     "group describe": ("billing",),

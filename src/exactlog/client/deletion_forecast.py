@@ -1,4 +1,4 @@
-"""Predicts what a retention or a trim deletes: the disk space that it frees, and the groups that lose unread records.
+"""Predicts the effect of a retention, a compaction, a trim or a deletion: the freed disk space, and what groups lose.
 
 A forecast changes nothing, and needs no permission of its own. A fact that the broker withholds, or cannot supply in
 time, is None and has a reason in `unknown`. Only a failure to connect or to log in is raised, because it would also
@@ -25,6 +25,7 @@ from exactlog.core.protocol.messages.describe_log_dirs import PartitionSegments,
 
 RETENTION_KEYS: Final = ("cleanup.policy", "retention.bytes", "retention.ms")
 """The settings that decide what retention deletes."""
+_SEARCH_S_MAX: Final = 5.0
 
 _Offsets = Mapping[TopicPartition, int]
 
@@ -46,6 +47,7 @@ class Room(Struct, kw_only=True):
         next_bytes: the size of the oldest remaining segment of each partition.
         next_in_ms: the time until `retention.ms` has freed all of those, unless they get newer records.
         next_after_bytes: the writes to a partition after which `retention.bytes` deletes its one.
+        is_disk_full: whether the broker rejects those writes.
         trim: a trim that frees more, if nothing is freed or those segments hold records beyond the limit.
     """
 
@@ -55,18 +57,20 @@ class Room(Struct, kw_only=True):
     next_bytes: int
     next_in_ms: int | None = None
     next_after_bytes: int | None = None
+    is_disk_full: bool = False
     trim: FreeingTrim | None = None
 
 
 class DeletionForecast(Struct, kw_only=True):
-    """The expected effect of a retention or a trim on one topic.
+    """The expected effect of a change on one topic.
 
     Attributes:
         partitions: the partitions of a trim that leaves others alone.
         retention: the effective limits. It is None for a trim, and if they are unknown.
         is_only_compacted: whether `cleanup.policy` lacks `delete`, so that no retention has an effect.
         room: None if it is unknown, or if the topic has no retention.
-        losses: the groups that lose unread records, sorted by name. Others may be named in `unknown`.
+        losses: what groups lose, sorted by name. Other groups may be named in `unknown`.
+        compaction_losses: what they can lose to a compaction that the change turns on. It is None if it turns on none.
         unknown: a sentence for each fact that could not be found.
     """
 
@@ -77,6 +81,7 @@ class DeletionForecast(Struct, kw_only=True):
     is_only_compacted: bool = False
     room: Room | None = None
     losses: Sequence[GroupLoss] = ()
+    compaction_losses: Sequence[GroupLoss] | None = None
     unknown: list[str] = []
 
 
@@ -85,7 +90,14 @@ async def forecast_trim(client: Client, topic: str, offsets: _Offsets) -> Deleti
     forecaster = _Forecaster(client, DeletionForecast(topic=topic, is_trim=True))
     async with forecaster.finding("The freed disk space"):
         await forecaster.measure_trim(offsets)
-    await forecaster.find_losses(offsets, offsets)
+    forecaster.forecast.losses = await forecaster.find_losses(offsets, offsets)
+    return forecaster.forecast
+
+
+async def forecast_deletion(client: Client, topic: str) -> DeletionForecast:
+    """Predict what groups lose if a topic is deleted. The result has no `room`."""
+    forecaster = _Forecaster(client, DeletionForecast(topic=topic, is_trim=True))
+    forecaster.forecast.losses = await forecaster.find_losses_of_all()
     return forecaster.forecast
 
 
@@ -105,7 +117,9 @@ async def forecast_retention(
         async with forecaster.finding("The effect on disk space and groups"):
             cuts = await forecaster.measure_retention(retention)
         if cuts is not None and with_losses:  # type: ignore[redundant-expr]  # `finding` catches errors
-            await forecaster.find_losses(*cuts)
+            forecaster.forecast.losses = await forecaster.find_losses(*cuts, retention_ms=retention.ms)
+    if forecaster.forecast.compaction_losses is not None and with_losses:
+        forecaster.forecast.compaction_losses = await forecaster.find_losses_of_all()
     return forecaster.forecast
 
 
@@ -120,7 +134,7 @@ class _Forecaster:
         self.forecast = forecast
         self._client = client
         self._topic = forecast.topic
-        self._sees_all_groups = False
+        self._sees_all_groups: bool | None = None
 
     @asynccontextmanager
     async def finding(self, subject: str) -> AsyncIterator[None]:
@@ -149,6 +163,9 @@ class _Forecaster:
             raise _UnknownError(config.reason)
         self.forecast.retention = configured_retention(config)
         self.forecast.is_only_compacted = "delete" not in config.cleanup_policy
+        was_compacted = "cleanup.policy" in current and "compact" in (current["cleanup.policy"].value or "")
+        if "compact" in config.cleanup_policy and not was_compacted:
+            self.forecast.compaction_losses = ()
 
     async def measure_trim(self, offsets: _Offsets) -> None:
         stored, by_key = await self._segments()
@@ -187,21 +204,36 @@ class _Forecaster:
         if retention.bytes_max is not None and kept:
             later = {key: sum(by_key[key].sizes[count + 1 :]) for key, count in kept.items()}
             room.next_after_bytes = retention.bytes_max - min(later.values())
+            room.is_disk_full = stored.is_disk_full
             overdue |= {key for key in kept if later[key] + by_key[key].sizes[kept[key]] > retention.bytes_max}
         wanted = {key: kept[key] for key in overdue} if room.freed_bytes else kept
         room.trim = await self._freeing_trim(by_key, wanted)
         return starts, starts | {key: by_key[key].end_offsets[kept[key]] for key in overdue}
 
-    async def find_losses(self, starts: _Offsets, later_starts: _Offsets) -> None:
-        retention_ms = None if self.forecast.retention is None else self.forecast.retention.ms
+    async def find_losses(
+        self, starts: _Offsets, later_starts: _Offsets, *, retention_ms: int | None = None
+    ) -> Sequence[GroupLoss]:
         if retention_ms is None and not any(later_starts.values()):
-            return
+            return ()
         async with self.finding("The effect on groups"):
-            found = await find_losses(self._client, starts, later_starts, retention_ms=retention_ms)
-            self.forecast.losses = found.losses
-            self.forecast.unknown += [f"The effect on group {name} is unknown: {why}." for name, why in found.failures]
+            search_s = min(_SEARCH_S_MAX, self._client.deadline_s / 3)
+            found = await find_losses(self._client, starts, later_starts, retention_ms=retention_ms, search_s=search_s)
+            unknown = [*self.forecast.unknown, *found.unknown]
             if not self._sees_all_groups:
-                self.forecast.unknown.append("The effect on any group that you may not describe is unknown.")
+                unknown.append("The effect on any group that you may not describe is unknown.")
+            self.forecast.unknown = list(dict.fromkeys(unknown))
+            return found.losses
+        return ()
+
+    async def find_losses_of_all(self) -> Sequence[GroupLoss]:
+        """Return what groups lose with all of the topic's records."""
+        ends = {}
+        async with self.finding("The effect on groups"):
+            if self._sees_all_groups is None:
+                _, self._sees_all_groups = await self._client.describe_segments(self._topic)
+            listed = await self._client.list_offsets(dict.fromkeys(await self._partitions(), LATEST))
+            ends = {key: each.offset or 0 for key, each in listed.items()}
+        return await self.find_losses(ends, ends)
 
     async def _segments(self) -> tuple[TopicSegments, dict[TopicPartition, PartitionSegments]]:
         stored, self._sees_all_groups = await self._client.describe_segments(self._topic)

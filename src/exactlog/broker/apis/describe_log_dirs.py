@@ -92,6 +92,7 @@ async def _list_segments(name: str, context: RequestContext) -> DescribeLogDirsR
         check_interval_ms=broker.config.retention_check_interval_ms,
         delete_delay_ms=topic.config.file_delete_delay_ms,
         partitions=tuple(listed),
+        is_disk_full=broker.disk_reserve.shortage is not None,
     )
     return DescribeLogDirsResponse(error_code=error_code, segments=segments)
 

@@ -21,7 +21,7 @@ async def archive_records(
     """Archive and delete the records before these offsets, and return the start offsets that have changed.
 
     Raises:
-        DataLossError: a group has not read some of them.
+        DataLossError: a group has not read some of them, or needs them for a redrive.
     """
     store = open_store(url, data_dir=await _local_data_dir(client))
     archiver = TopicArchiver(client, store, say=settings.say)
@@ -31,12 +31,13 @@ async def archive_records(
         return {}
 
     async def require_read() -> None:
-        if not accepts_loss and (losses := (await find_losses(client, plan.ends)).losses):
+        if not accepts_loss and (losses := (await find_losses(client, plan.ends)).certain):
             raise DataLossError(
                 f"topic {topic} was not trimmed, because groups read only the topic, and not an archive. "
                 + " ".join(map(describe_loss, losses)),
-                hint="Let them catch up, and repeat the command. For a group that no longer reads this topic, run "
-                "`exactlog group delete-offsets`. To trim anyway, add --accept-loss.",
+                hint="Let them catch up, redrive their failed records with `exactlog group redrive`, and repeat the "
+                "command. For a group that no longer reads this topic, run `exactlog group delete-offsets`. To trim "
+                "anyway, add --accept-loss.",
             )
 
     forecast = await forecast_trim(client, topic, plan.ends)

@@ -10,6 +10,7 @@ from starlette.responses import Response
 
 from exactlog.broker.handling.delay_reports import delay_report
 from exactlog.broker.handling.turns import CHEAP_ENTRIES_PER_TURN, in_turns
+from exactlog.client.pending_letters import LetterSearch
 from exactlog.core.group.limits import is_lag_report, is_processor_group, is_sink_record, purpose_note
 from exactlog.core.group.load_records import LOAD_PREFIX, loaded_topic
 from exactlog.core.model.authorization import Operation, ResourceType
@@ -18,7 +19,6 @@ from exactlog.http.console import charts
 from exactlog.http.console.dead_letters import find_letter_topics
 from exactlog.http.console.forms import with_query_form
 from exactlog.http.console.group_lag import blockers_of, with_uncommitted
-from exactlog.http.console.losses import pending_letters
 from exactlog.http.console.queue_pages import queue_view
 from exactlog.http.console.rendering import (
     OPENING_WAIT_S,
@@ -51,6 +51,7 @@ from exactlog.http.problems import invalid
 from exactlog.http.times import parse_typed_time
 from exactlog.type_preparation import prepared
 
+_COUNTING_S_MAX: Final = 3.0
 _COUNTED_ORDERS: Final[Mapping[str, Callable[[GroupDetail], int]]] = {
     "members": lambda group: len(group.members),
     "unread": lambda group: group.unread or 0,
@@ -242,10 +243,11 @@ async def _reset(exchange: Exchange) -> Response:
 
 async def _confirm_deletion(exchange: Exchange) -> Response:
     group = await groups.describe_group(exchange.caller, exchange.query(IdQuery).id, wait_s=0)
-    letters, errors = [], list[str]()
+    search = LetterSearch(await exchange.caller.client(), limit_s=_COUNTING_S_MAX)
+    letters, errors = {}, list[str]()
     if is_processor := _is_processor(group):
         names, errors = await exchange.unless_disconnected(find_letter_topics(exchange, group.group))
-        letters = [await pending_letters(exchange, name, group.group) for name in names]
+        letters = {name: len(await search.letters_in(name, group_id=group.group)) for name in names}
     return render(
         exchange,
         "group_deletion",
@@ -253,7 +255,7 @@ async def _confirm_deletion(exchange: Exchange) -> Response:
         purpose_note=purpose_note(group.group),
         is_processor=is_processor,
         letters=letters,
-        are_letters_counted=not errors and all(each.is_complete and not each.error for each in letters),
+        are_letters_counted=not errors and not search.unknown,
         share_start=await _share_start(exchange.caller, group),
     )
 

@@ -7,12 +7,13 @@ from operator import attrgetter
 from typing import Final, Literal
 
 from msgspec import DecodeError, json
+from msgspec.structs import replace
 from starlette.responses import Response
 
 from exactlog.broker.maintenance import retention_of
 from exactlog.broker.topics.topic_registry import Topic
-from exactlog.client.deletion_forecast import RETENTION_KEYS, forecast_retention
-from exactlog.client.deletion_report import describe_loss, describe_room
+from exactlog.client.deletion_forecast import RETENTION_KEYS, DeletionForecast, forecast_deletion, forecast_retention
+from exactlog.client.deletion_report import describe_losses, describe_room
 from exactlog.core.config.definition import InvalidConfig, parse_config_value
 from exactlog.core.config.topic_configs import find_topic_config_key
 from exactlog.core.group.limits import is_sink_record
@@ -24,7 +25,6 @@ from exactlog.http.caller import Caller
 from exactlog.http.console import charts
 from exactlog.http.console.group_lag import blockers_of
 from exactlog.http.console.group_pages import page_of_groups
-from exactlog.http.console.losses import pending_letters, waiting_records
 from exactlog.http.console.rendering import (
     OPENING_WAIT_S,
     ROWS,
@@ -95,7 +95,7 @@ class _Confirmation(Input, frozen=True, kw_only=True):
 
 
 class _SettingForm(_Confirmation, frozen=True):
-    """The form of a retention has `losers`, the groups that its page named. A script without it gets no preview."""
+    """The form of a retention has `losers`, the losses that its page named. A script without it gets no preview."""
 
     value: ShortText = ""
     action: Literal["set", "restore"] = "set"
@@ -234,7 +234,6 @@ async def _edit_setting(exchange: Exchange) -> Response:
     forecast = None
     if query.action is not None and wanted in RETENTION_KEYS:
         forecast = await forecast_retention(await caller.client(), name, _changes(wanted, query.action, query.value))
-    losses = sorted(forecast.losses if forecast else (), key=lambda each: (-each.count, -each.later_count))
     return render(
         exchange,
         "topic_setting",
@@ -246,9 +245,18 @@ async def _edit_setting(exchange: Exchange) -> Response:
         is_retention=wanted in RETENTION_KEYS,
         forecast=forecast,
         room=describe_room(forecast) if forecast else [],
-        losses=[describe_loss(each) for each in losses],
-        losers=json.encode([each.group for each in losses]).decode(),
+        losses=_largest_first(forecast) if forecast else [],
+        losers=json.encode(_losers(forecast) if forecast else (), order="sorted").decode(),
     )
+
+
+def _largest_first(forecast: DeletionForecast) -> list[str]:
+    losses = sorted(forecast.losses, key=lambda each: (-each.count, -each.later_count))
+    return describe_losses(replace(forecast, losses=losses))
+
+
+def _losers(forecast: DeletionForecast) -> set[str]:
+    return {f"{each.kind}:{each.group}" for each in (*forecast.losses, *(forecast.compaction_losses or ()))}
 
 
 def _names_in(text: str) -> set[str]:
@@ -276,7 +284,7 @@ async def _change_setting(exchange: Exchange) -> Response:
         if query.action is None or changes != _changes(query.key, query.action, query.value):
             return preview(value=form.value)
         forecast = await forecast_retention(await caller.client(), name, changes)
-        if not {each.group for each in forecast.losses} <= _names_in(form.losers):
+        if not _losers(forecast) <= _names_in(form.losers):
             return preview(value=form.value, changed="true")
     await topics.change_topic(caller, name, TopicChange(config=dict(changes)))
     return redirect(exchange, f"/topics/{name}/details", changed="true")
@@ -296,13 +304,14 @@ async def _grow(exchange: Exchange) -> Response:
 async def _confirm_deletion(exchange: Exchange) -> Response:
     caller, name = exchange.caller, topic_name(exchange)
     consumers = sorted((each.group for each in await groups.consumers_of(caller, name)), key=is_sink_record)
+    forecast = await exchange.unless_disconnected(forecast_deletion(await caller.client(), name))
     return render(
         exchange,
         "topic_deletion",
         topic=caller.topic(name, Operation.DESCRIBE),
         consumers=consumers,
-        letters=await exchange.unless_disconnected(pending_letters(exchange, name)),
-        waiting=await waiting_records(caller, name, [each for each in consumers if not is_sink_record(each)]),
+        losses=_largest_first(forecast),
+        unknown=forecast.unknown,
     )
 
 

@@ -101,6 +101,7 @@ class TopicSegments(Structure):
     check_interval_ms: Int64 = 0
     delete_delay_ms: Int64 = 0
     partitions: tuple[PartitionSegments, ...] = ()
+    is_disk_full: Annotated[Bool, Field("3+", tag=FIRST_TAG_OF_OUR_OWN, ignorable=True)] = False
 
 
 class DescribeLogDirsResponse(Message):
