@@ -36,7 +36,10 @@ def unheld_starts(tree):
 
 
 def test_package_starts_tasks_only_through_held_tasks():
-    allowed = {PACKAGE / "concurrency/held_tasks.py", PACKAGE / "eos/processing/handler_tasks.py"}  # a task factory
+    allowed = {
+        PACKAGE / "concurrency/held_tasks.py",
+        PACKAGE / "eos/processing/calls/handler_tasks.py",
+    }  # a task factory
     found = [
         f"{shown(path)}:{line}"
         for path in python_files("src")

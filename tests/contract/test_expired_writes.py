@@ -126,7 +126,7 @@ def test_processor_continues_if_it_cannot_start_the_lookup(broker, monkeypatch):
             raise RuntimeError("can't start new thread")
 
     without_threads = SimpleNamespace(Thread=UnavailableThread, Lock=Lock)
-    monkeypatch.setattr("exactlog.eos.processing.output_retention.threading", without_threads)
+    monkeypatch.setattr("exactlog.eos.processing.monitoring.output_retention.threading", without_threads)
     topic = new_topic(broker)
 
     process(broker, {topic: days_ago(8)})

@@ -15,8 +15,8 @@ from exactlog.client import NewRecord
 from exactlog.core.protocol.messages.offset_commit import DELAY_REPORT_PARTITION
 from exactlog.core.protocol.messages.offset_fetch import OffsetFetchRequest, OffsetFetchRequestGroup
 from exactlog.eos import Processor
-from exactlog.eos.processing import delay_report
-from exactlog.eos.processing.admin import TopicAdmin
+from exactlog.eos.processing.delays import delay_report
+from exactlog.eos.runtime.admin import TopicAdmin
 from exactlog.http.console.rendering import ROWS
 from exactlog.testing import Broker, Security
 from tests.http.support import Http, commit_offset, transact, with_client

@@ -11,7 +11,7 @@ import pytest
 
 from exactlog.core.security.client_properties import TOKEN_URL
 from exactlog.eos import FatalError, Processor, RetriableError
-from exactlog.eos.processing.token_file import with_token_file
+from exactlog.eos.runtime.token_file import with_token_file
 from exactlog.testing import Broker, Security
 from tests.support.waiting import TIMEOUT_S, wait_until
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from exactlog.eos.processing.merge import TimeMerge
+from exactlog.eos.processing.input.merge import TimeMerge
 from exactlog.eos.processing.order.ends import LogEnds
 from exactlog.testing import Broker
 from tests.peers.apache_kafka import kafka_jars

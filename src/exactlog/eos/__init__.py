@@ -27,7 +27,7 @@ from exactlog.eos.outbox.relay import Relay
 from exactlog.eos.outbox.tables import OutboxBacklog, RejectedRow
 from exactlog.eos.processing.batch import ProcessorTransaction
 from exactlog.eos.processing.processor import Processor
-from exactlog.eos.processing.status import ProcessorStatus
+from exactlog.eos.runtime.status import ProcessorStatus
 from exactlog.sql.errors import StoreAccessError, StoreRejectedError
 
 __all__ = [

@@ -13,7 +13,7 @@ from exactlog.eos import ConfigError, FatalError, Outbox, RecordFailedError, Ret
 from exactlog.eos.outbox import rejections, run, tables
 from exactlog.eos.outbox.lease import Lease
 from exactlog.eos.outbox.marked_log import MarkedLog
-from exactlog.eos.processing.interruptions import RestartNeededError
+from exactlog.eos.runtime.interruptions import RestartNeededError
 from exactlog.testing import Cluster
 from tests.cluster.support import FAST, values_of
 from tests.conformance.eos import outboxes

@@ -15,8 +15,8 @@ from unittest.mock import Mock
 import pytest
 
 from exactlog.eos import ProcessorStatus, RecordFailedError
-from exactlog.eos.processing import handler_tasks
-from exactlog.eos.processing.sigterm import stopping_on_sigterm
+from exactlog.eos.processing.calls import handler_tasks
+from exactlog.eos.runtime.sigterm import stopping_on_sigterm
 from exactlog.testing import Broker
 from tests.conformance.eos import processors
 from tests.conformance.eos.processors import ORDERS, copy, fail_at_two, invoices, processor
@@ -30,7 +30,7 @@ current = ContextVar("current")
 APPLICATION = """
 import asyncio, signal, sys
 from exactlog.eos import Processor
-from exactlog.eos.processing import sigterm
+from exactlog.eos.runtime import sigterm
 
 sigterm.GRACE_S = 3
 

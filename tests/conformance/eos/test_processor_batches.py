@@ -12,9 +12,11 @@ from sqlalchemy.ext.asyncio import create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
 from exactlog.eos import ConfigError, FatalError, RecordFailedError
-from exactlog.eos.processing import list_calls, list_limits, serial_dispatch
-from exactlog.eos.processing.assignment import Assignment
-from exactlog.eos.processing.status import WaitReasons
+from exactlog.eos.processing import serial_dispatch
+from exactlog.eos.processing.calls import list_calls
+from exactlog.eos.processing.input.assignment import Assignment
+from exactlog.eos.processing.lists import list_limits
+from exactlog.eos.runtime.status import WaitReasons
 from exactlog.testing import Broker
 from tests.architecture.snippets import blocks
 from tests.architecture.tree import PROJECT

@@ -10,7 +10,7 @@ from confluent_kafka import Producer
 
 from exactlog.core.group.share.dead_letter_format import redrive_header
 from exactlog.eos import FatalError, RetriableError
-from exactlog.eos.processing import clients
+from exactlog.eos.processing.group import clients
 from exactlog.errors import ConfigError
 from exactlog.testing import Broker
 from tests.conformance.eos import processors

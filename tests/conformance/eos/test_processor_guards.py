@@ -9,7 +9,9 @@ from confluent_kafka import Producer
 from exactlog.broker.apis import offset_fetch
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.eos import FatalError, transaction_sync
-from exactlog.eos.processing import histories, positions, run_state
+from exactlog.eos.processing import run_state
+from exactlog.eos.processing.positions import histories
+from exactlog.eos.processing.positions import tracker as positions
 from exactlog.errors import LogChangedError
 from tests.conformance.eos import processors, test_processor_database
 from tests.conformance.eos.processors import ORDERS, HeldHandler, final_invoices, hold, invoices, processor

@@ -121,7 +121,7 @@ def test_client_error_inside_a_rebalance_callback_restarts_the_clients(broker, m
         monkeypatch.undo()
         clients.producer.client.abort_transaction(1)  # none is open
 
-    monkeypatch.setattr("exactlog.eos.processing.clients.ClientPair.assign", fail_once)
+    monkeypatch.setattr("exactlog.eos.processing.group.clients.ClientPair.assign", fail_once)
 
     processors.processor(broker, name="a").run(follow=False)
 

@@ -7,11 +7,12 @@ from threading import Event
 import pytest
 from confluent_kafka import KafkaError, KafkaException, Producer
 
-from exactlog.eos.processing import merge, serial_dispatch
-from exactlog.eos.processing.admin import TopicAdmin
-from exactlog.eos.processing.assignment import Assignment
+from exactlog.eos.processing import serial_dispatch
+from exactlog.eos.processing.input import merge
+from exactlog.eos.processing.input.assignment import Assignment
 from exactlog.eos.processing.order import ends, oldest_first, retry_waits
-from exactlog.eos.processing.positions import PositionTracker
+from exactlog.eos.processing.positions.tracker import PositionTracker
+from exactlog.eos.runtime.admin import TopicAdmin
 from tests.conformance.eos import processors
 from tests.conformance.eos.processors import processor
 from tests.support.waiting import TIMEOUT_S, wait_until
@@ -275,7 +276,7 @@ def test_retry_in_an_added_topic_does_not_hold_the_others(log, bad, start, monke
 
 def test_slow_failures_leave_time_to_newer_records(broker, log, start, monkeypatch):
     broker.create_topic("refunds")
-    monkeypatch.setattr("exactlog.eos.processing.assignment.retry_pause_s", lambda _: 0)
+    monkeypatch.setattr("exactlog.eos.processing.input.assignment.retry_pause_s", lambda _: 0)
     log.write("usage", [1])
     log.write("refunds", [2])
     log.write("prices", [3])

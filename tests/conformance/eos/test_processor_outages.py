@@ -3,7 +3,7 @@
 import pytest
 
 from exactlog.client.transactions import OutcomeUnknownError
-from exactlog.eos.processing import assignment
+from exactlog.eos.processing.input import assignment
 from exactlog.errors import Retriable, UnavailableError
 from tests.conformance.eos import processors
 from tests.conformance.eos.processors import ORDERS, copy, final_invoices, invoices, of_kind, processor

@@ -12,7 +12,7 @@ from uuid import uuid4
 import pytest
 
 from exactlog.eos import Processor
-from exactlog.eos.processing import membership
+from exactlog.eos.processing.group import membership
 from tests.conformance.eos import processors
 from tests.http.support import with_client
 from tests.support.waiting import TIMEOUT_S, WaitTimeoutError, wait_until

@@ -13,7 +13,7 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
 from exactlog.eos import FatalError
-from exactlog.eos.processing import clients
+from exactlog.eos.processing.group import clients
 from exactlog.extras import install_hint
 from tests.conformance.eos import processors, test_refill
 from tests.conformance.eos.processors import copy, fail_at_two, invoices, of_kind, processor, reset_group
@@ -221,7 +221,7 @@ def test_propagator_that_raises_fails_no_record(broker, spans, monkeypatch, capl
 def test_run_and_refill_do_not_use_the_clients_that_an_agent_has_replaced(broker, spans, books, monkeypatch):
     books.lose_five_orders(broker)
     broker.produce("orders", "10")
-    monkeypatch.setattr("exactlog.eos.processing.producer.Producer", None)
+    monkeypatch.setattr("exactlog.eos.runtime.producer.Producer", None)
     monkeypatch.setattr(clients, "Consumer", None)
 
     processor(broker, books.bill, database=books.url, tracing=True).run(follow=False, refill=True)

@@ -4,9 +4,9 @@ from threading import Event
 
 import pytest
 
-from exactlog.eos.processing.assignment import Assignment
-from exactlog.eos.processing.interruptions import DatabaseOutageError
-from exactlog.eos.processing.positions import PositionTracker
+from exactlog.eos.processing.input.assignment import Assignment
+from exactlog.eos.processing.positions.tracker import PositionTracker
+from exactlog.eos.runtime.interruptions import DatabaseOutageError
 from tests.conformance.eos import processors
 from tests.conformance.eos.processors import ORDERS, copy, final_invoices
 from tests.support.waiting import wait_until

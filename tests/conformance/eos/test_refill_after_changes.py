@@ -9,7 +9,7 @@ import pytest
 
 from exactlog.client import TopicPartition
 from exactlog.eos import DataLossError, LogChangedError
-from exactlog.eos.processing.sql import database_check
+from exactlog.eos.processing.positions import database_check
 from exactlog.eos.processing.sql.progress import SqlProgress
 from tests.conformance.eos import processors, test_refill
 from tests.conformance.eos.processors import processor

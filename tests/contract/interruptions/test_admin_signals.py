@@ -6,7 +6,7 @@ from contextlib import closing
 import pytest
 
 from exactlog.eos import Processor
-from exactlog.eos.processing.admin import TopicAdmin
+from exactlog.eos.runtime.admin import TopicAdmin
 from exactlog.testing import Broker
 
 

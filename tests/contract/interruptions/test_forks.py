@@ -11,7 +11,7 @@ from contextlib import AsyncExitStack, closing, contextmanager
 
 import pytest
 
-from exactlog.eos.processing.sigterm import stopping_on_sigterm
+from exactlog.eos.runtime.sigterm import stopping_on_sigterm
 from exactlog.errors import DirectoryLockedError, FencedError
 from exactlog.storage.fs.directory_lock import DirectoryLock
 from exactlog.storage.fs.file_lock import FileLock

@@ -8,8 +8,8 @@ from types import SimpleNamespace
 import pytest
 
 from exactlog.client import NewRecord, TopicPartition
-from exactlog.eos.processing.admin import TopicAdmin
-from exactlog.eos.processing.histories import HistoryFetcher
+from exactlog.eos.processing.positions.histories import HistoryFetcher
+from exactlog.eos.runtime.admin import TopicAdmin
 from exactlog.journal import CursorMismatch, JournalInputError, Journals
 from exactlog.testing import Broker
 from tests.contract.permissions.jobs import JournalRead, Processing, ProjectionOnExpiringTopic, WalOwner
@@ -24,7 +24,7 @@ def job(prepared, rights, kind, monkeypatch):
     """A job of a user with the released rights, which does not wait before it repeats a check."""
     monkeypatch.setattr("exactlog.client.denials.RECHECK_S", 0)
     monkeypatch.setattr("exactlog.journal.log.topic_guard._RECHECK_S", 0)
-    monkeypatch.setattr("exactlog.eos.processing.positions.IDLE_CHECK_INTERVAL_S", 0.1)
+    monkeypatch.setattr("exactlog.eos.processing.positions.tracker.IDLE_CHECK_INTERVAL_S", 0.1)
     job = prepared(kind)
     rights.grant(kind.released, job.name)
     return job

@@ -5,14 +5,14 @@ from contextlib import closing
 import pytest
 from confluent_kafka import Consumer
 
-from exactlog.eos.processing.admin import TopicAdmin
-from exactlog.eos.processing.unassigned import UnassignedTopics
+from exactlog.eos.processing.group.unassigned import UnassignedTopics
+from exactlog.eos.runtime.admin import TopicAdmin
 from tests.support.waiting import wait_until
 
 
 @pytest.fixture(autouse=True)
 def _member_that_reads_orders(broker, monkeypatch):
-    monkeypatch.setattr("exactlog.eos.processing.unassigned._CHECK_DELAY_S", 0)
+    monkeypatch.setattr("exactlog.eos.processing.group.unassigned._CHECK_DELAY_S", 0)
     for topic in ("orders", "returns"):
         broker.create_topic(topic)
     with closing(Consumer(broker.client_config("admin") | {"group.id": "billing"})) as member:

@@ -39,7 +39,7 @@ def test_contract_fails_if_transactional_offsets_expire(tmp_path):
 
 
 def test_contract_fails_if_the_processor_skips_deleted_input(tmp_path, monkeypatch):
-    monkeypatch.setattr("exactlog.eos.processing.starts.check_position", lambda *_, **__: None)
+    monkeypatch.setattr("exactlog.eos.processing.positions.starts.check_position", lambda *_, **__: None)
     with (
         running_scene({"processor": PROGRAMS["processor"]}, tmp_path) as scene,
         pytest.raises(AssertionError, match="'last-1']}"),

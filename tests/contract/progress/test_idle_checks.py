@@ -6,7 +6,7 @@ from contextlib import closing
 
 import pytest
 
-from exactlog.eos.processing.sql import database_check
+from exactlog.eos.processing.positions import database_check
 from exactlog.eos.processing.sql.progress import SqlProgress
 from tests.contract.sql.conftest import broker
 from tests.contract.sql.test_sql_rules import on

@@ -11,7 +11,7 @@ import pytest
 from exactlog.concurrency import stalls
 from exactlog.eos import Processor
 from exactlog.eos.processing import loop
-from exactlog.eos.processing.clients import ClientPair
+from exactlog.eos.processing.group.clients import ClientPair
 from exactlog.journal import Journals
 from exactlog.journal.projections.partition_feed import PartitionFeed
 from exactlog.testing import Broker

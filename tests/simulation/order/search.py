@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from unittest.mock import patch
 
 from demo.environment import isolate
-from exactlog.eos.processing import merge
+from exactlog.eos.processing.input import merge
 from exactlog.eos.processing.serial_dispatch import SerialDispatcher
 from exactlog.testing import Broker
 from tests.peers.apache_kafka import ApacheKafka

@@ -10,7 +10,7 @@ from exactlog.eos import LogChangedError, Outbox
 from exactlog.eos.outbox import rejections, run  # noqa: F401  the fork server imports it only once
 from exactlog.eos.outbox.lease import Lease
 from exactlog.eos.outbox.marked_log import MarkedLog
-from exactlog.eos.processing.producer import OutputProducer
+from exactlog.eos.runtime.producer import OutputProducer
 
 LOG_CHANGED = 4
 _CONFIG = {"log_level": 0, "reconnect.backoff.ms": 10, "reconnect.backoff.max.ms": 100, "retry.backoff.ms": 10}

@@ -2,7 +2,7 @@
 
 import pytest
 
-from exactlog.eos.processing.settings import client_settings
+from exactlog.eos.runtime.settings import client_settings
 from exactlog.errors import ConfigError
 
 LIBRDKAFKA_2_8 = 0x020800FF

@@ -5,7 +5,7 @@ from itertools import count
 import pytest
 
 from exactlog.eos.blocks import retry_pause_s
-from exactlog.eos.processing.list_outages import ListOutages
+from exactlog.eos.processing.lists.list_outages import ListOutages
 
 FULL = 1_000
 

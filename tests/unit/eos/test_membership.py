@@ -6,8 +6,9 @@ from contextlib import closing
 import pytest
 from confluent_kafka import Consumer
 
-from exactlog.eos.processing import membership
-from exactlog.eos.processing.membership import CooperativeGuard, GroupPhase, _generation_of
+from exactlog.eos.processing.group import membership
+from exactlog.eos.processing.group.membership import CooperativeGuard, _generation_of
+from exactlog.eos.runtime.admin import GroupPhase
 
 
 class ScriptedConsumer:

@@ -2,7 +2,7 @@
 
 import logging
 
-from exactlog.eos.processing import status
+from exactlog.eos.runtime import status
 
 
 def test_outage_that_changes_its_key_logs_one_start_and_one_end(caplog, monkeypatch):

@@ -3,8 +3,8 @@
 from time import monotonic
 
 from exactlog.core.model.metrics import Registry
-from exactlog.eos.processing.settings import MARK_TOPIC_PREFIX, ClientSettings
-from exactlog.eos.processing.status import WaitReasons
+from exactlog.eos.runtime.settings import MARK_TOPIC_PREFIX, ClientSettings
+from exactlog.eos.runtime.status import WaitReasons
 
 
 class RelayMetrics:

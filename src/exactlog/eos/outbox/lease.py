@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from exactlog.core.model.errors import ConfigError
 from exactlog.eos.outbox.outbox_format import FORMAT, STATE, RelayState, decode, encode
 from exactlog.eos.outbox.tables import OutboxTables
-from exactlog.eos.processing.interruptions import RestartNeededError
+from exactlog.eos.runtime.interruptions import RestartNeededError
 
 _SETTINGS: Final = """,
     set_config('idle_in_transaction_session_timeout', '{lease_ms}', true),

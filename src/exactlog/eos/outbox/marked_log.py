@@ -11,11 +11,11 @@ from exactlog.core.model.errors import ConfigError
 from exactlog.eos.errors import FatalError, code_of
 from exactlog.eos.outbox.job import RelayJob
 from exactlog.eos.outbox.outbox_format import MARK_KEY, Mark, decode, encode
-from exactlog.eos.processing.admin import TopicAdmin
-from exactlog.eos.processing.batch import Output
-from exactlog.eos.processing.certificates import CertificateWatch, describe_failure
-from exactlog.eos.processing.interruptions import AbortedError, OutputRejectedError, RestartNeededError
-from exactlog.eos.processing.producer import BAD_RECORD, MISSING_TOPIC, TOO_LARGE, OutputProducer
+from exactlog.eos.runtime.admin import TopicAdmin
+from exactlog.eos.runtime.certificates import CertificateWatch, describe_failure
+from exactlog.eos.runtime.interruptions import AbortedError, OutputRejectedError, RestartNeededError
+from exactlog.eos.runtime.output import Output
+from exactlog.eos.runtime.producer import BAD_RECORD, MISSING_TOPIC, TOO_LARGE, OutputProducer
 
 _STEP_S: Final = 0.25
 _MARK_SETTINGS: Final = {"cleanup.policy": "compact", "min.compaction.lag.ms": str(7 * 86_400_000)}

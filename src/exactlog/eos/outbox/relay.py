@@ -16,10 +16,10 @@ from exactlog.core.model.errors import ConfigError
 from exactlog.core.model.flags import check_flags
 from exactlog.eos.blocks import uninterrupted
 from exactlog.eos.outbox.job import RelayJob, RelayMetrics
-from exactlog.eos.processing.interruptions import raising_interruptions
-from exactlog.eos.processing.settings import MARK_TOPIC_PREFIX, client_settings
-from exactlog.eos.processing.sigterm import stopping_on_sigterm
-from exactlog.eos.processing.status import ProcessorStatus
+from exactlog.eos.runtime.interruptions import raising_interruptions
+from exactlog.eos.runtime.settings import MARK_TOPIC_PREFIX, client_settings
+from exactlog.eos.runtime.sigterm import stopping_on_sigterm
+from exactlog.eos.runtime.status import ProcessorStatus
 from exactlog.extras import naming_missing_extra
 
 _logger = logging.getLogger("exactlog.eos")

@@ -12,8 +12,8 @@ from typing import Any
 
 from exactlog.core.group.retry_format import Header, RetrySource, RetryStep, decode_retry_headers, retry_step_of
 from exactlog.core.model.clock import Clock
-from exactlog.eos.processing.batch import CURRENT_TIME, Output
 from exactlog.eos.processing.records import Record, headers_of
+from exactlog.eos.runtime.output import CURRENT_TIME, Output
 
 
 class Delays:

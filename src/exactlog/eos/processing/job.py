@@ -3,13 +3,13 @@
 from time import sleep
 from typing import Final
 
-from exactlog.eos.processing.certificates import CertificateWatch
 from exactlog.eos.processing.earlier_letters import EarlierLetters
-from exactlog.eos.processing.list_limits import ListLimits
-from exactlog.eos.processing.metrics import ProcessorMetrics
+from exactlog.eos.processing.lists.list_limits import ListLimits
+from exactlog.eos.processing.monitoring.metrics import ProcessorMetrics
 from exactlog.eos.processing.options import ProcessorOptions
 from exactlog.eos.processing.records import Record
-from exactlog.eos.processing.status import WaitReasons
+from exactlog.eos.runtime.certificates import CertificateWatch
+from exactlog.eos.runtime.status import WaitReasons
 
 _PAUSE_STEP_S: Final = 0.1
 

@@ -15,7 +15,7 @@ from exactlog.core.group.share.dead_letter_format import copy_of
 from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.core.protocol.messages.fetch import FetchRequest
 from exactlog.core.record.record_format import Record
-from exactlog.eos.processing import crash_point
+from exactlog.eos.processing.calls import crash_point
 from exactlog.testing.broker import Broker
 from exactlog.testing.group_progress import GroupProgress
 from exactlog.testing.sweep.cases import CaseFailedError

@@ -28,15 +28,15 @@ from exactlog.core.group.share.dead_letter_format import decode_dead_letter
 from exactlog.core.log.positions import PartitionHistory, ReadPosition
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.eos.consumer_state import PartitionKey
-from exactlog.eos.processing.admin import TopicAdmin
 from exactlog.eos.processing.delays.retry_topics import is_compacted
 from exactlog.eos.processing.earlier_letters import EarlierLetters, checksum_of
-from exactlog.eos.processing.interruptions import DatabaseOutageError
 from exactlog.eos.processing.job import ProcessorJob
+from exactlog.eos.processing.positions.stable_offsets import has_processor_offset
 from exactlog.eos.processing.processor_format import GroupOffset, encode_metadata
 from exactlog.eos.processing.records import Record, headers_of
 from exactlog.eos.processing.refill.reader import RangeReader
-from exactlog.eos.processing.stable_offsets import has_processor_offset
+from exactlog.eos.runtime.admin import TopicAdmin
+from exactlog.eos.runtime.interruptions import DatabaseOutageError
 
 if TYPE_CHECKING:
     from exactlog.eos.processing.sql.progress import SqlProgress

@@ -23,15 +23,15 @@ from confluent_kafka import KafkaException
 
 from exactlog.core.model.errors import ConfigError
 from exactlog.eos.consumer_state import PartitionKey
-from exactlog.eos.processing.admin import TopicAdmin
-from exactlog.eos.processing.assignment import Assignment
+from exactlog.eos.processing.calls.failures import describe
 from exactlog.eos.processing.delays.retry_topics import find_retry_topic
-from exactlog.eos.processing.failures import describe
-from exactlog.eos.processing.interruptions import RestartNeededError
+from exactlog.eos.processing.input.assignment import Assignment
+from exactlog.eos.processing.input.partition import PartitionState, PendingRecord
 from exactlog.eos.processing.job import ProcessorJob
-from exactlog.eos.processing.partition import PartitionState, PendingRecord
-from exactlog.eos.processing.settings import selects
-from exactlog.eos.processing.status import LOG_INTERVAL_S, Overdue
+from exactlog.eos.runtime.admin import TopicAdmin
+from exactlog.eos.runtime.interruptions import RestartNeededError
+from exactlog.eos.runtime.settings import selects
+from exactlog.eos.runtime.status import LOG_INTERVAL_S, Overdue
 
 _logger = logging.getLogger("exactlog.eos")
 

@@ -11,11 +11,11 @@ from math import isclose
 from typing import Final
 
 from exactlog.core.model.errors import ConfigError
-from exactlog.eos.processing.admin import TopicAdmin
 from exactlog.eos.processing.delay_rules import Delays
 from exactlog.eos.processing.job import ProcessorJob
 from exactlog.eos.processing.options import ProcessorOptions
-from exactlog.eos.processing.settings import NAME
+from exactlog.eos.runtime.admin import TopicAdmin
+from exactlog.eos.runtime.settings import NAME
 
 _logger = logging.getLogger("exactlog.eos")
 

@@ -20,11 +20,11 @@ from typing import Final
 from confluent_kafka import KafkaException
 
 from exactlog.eos.consumer_state import PartitionKey
-from exactlog.eos.processing.admin import TIMEOUT_S
+from exactlog.eos.processing.input.merge import AHEAD_MS_MAX, LOOKAHEAD
+from exactlog.eos.processing.input.partition import PartitionState
 from exactlog.eos.processing.job import ProcessorJob
-from exactlog.eos.processing.merge import AHEAD_MS_MAX, LOOKAHEAD
-from exactlog.eos.processing.partition import PartitionState
 from exactlog.eos.processing.refill.reader import RangeReader
+from exactlog.eos.runtime.admin import TIMEOUT_S
 
 _logger = logging.getLogger("exactlog.eos")
 

@@ -15,10 +15,10 @@ from typing import Final
 
 from confluent_kafka import KafkaException
 
-from exactlog.eos.processing.admin import TopicAdmin
-from exactlog.eos.processing.assignment import Assignment
+from exactlog.eos.processing.input.assignment import Assignment
+from exactlog.eos.processing.input.partition import PartitionState
 from exactlog.eos.processing.job import ProcessorJob
-from exactlog.eos.processing.partition import PartitionState
+from exactlog.eos.runtime.admin import TopicAdmin
 
 _logger = logging.getLogger("exactlog.eos")
 

@@ -16,7 +16,7 @@ from math import inf
 from time import monotonic
 from typing import Final
 
-from exactlog.eos.processing.partition import PartitionState, PendingRecord
+from exactlog.eos.processing.input.partition import PartitionState, PendingRecord
 
 _MINUTE_MS: Final = 60_000
 WAIT_S_MAX: Final = 10.0

@@ -14,15 +14,16 @@ from typing import TYPE_CHECKING, Final
 
 from exactlog.core.model.errors import DataLossError
 from exactlog.eos.consumer_state import PartitionKey
-from exactlog.eos.processing import failures, inbox
 from exactlog.eos.processing.batch import BATCH_DURATION_S_MAX, Handled
-from exactlog.eos.processing.foreign_retries import is_foreign
+from exactlog.eos.processing.calls import failures
+from exactlog.eos.processing.calls.foreign_retries import is_foreign
+from exactlog.eos.processing.input import inbox
+from exactlog.eos.processing.input.partition import PendingRecord
 from exactlog.eos.processing.job import ProcessorJob
-from exactlog.eos.processing.partition import PendingRecord
+from exactlog.eos.processing.positions.starts import report_loss
 from exactlog.eos.processing.records import Record, partition_of
 from exactlog.eos.processing.refill.letters import DeadLetterIndex
 from exactlog.eos.processing.refill.reader import RangeReader
-from exactlog.eos.processing.starts import report_loss
 
 if TYPE_CHECKING:
     from exactlog.eos.processing.sql.calls import SqlHandlerCaller

@@ -12,10 +12,10 @@ from math import inf
 from typing import Final
 
 from exactlog.eos.consumer_state import PartitionKey
-from exactlog.eos.processing.admin import TopicAdmin
 from exactlog.eos.processing.job import ProcessorJob
 from exactlog.eos.processing.records import partition_of
 from exactlog.eos.processing.refill.reader import RangeReader
+from exactlog.eos.runtime.admin import TopicAdmin
 
 _STEP_MS: Final = 1_000
 """The holds that end within one such step are joined, because jitter can cause one for each record."""

@@ -29,18 +29,18 @@ from confluent_kafka import KafkaException
 from exactlog.core.log.positions import PartitionHistory, ReadPosition, check_continuity
 from exactlog.core.model.errors import DataLossError, LogChangedError
 from exactlog.eos.consumer_state import PartitionKey
-from exactlog.eos.processing.admin import TopicAdmin
-from exactlog.eos.processing.histories import HistoryFetcher
-from exactlog.eos.processing.interruptions import DatabaseOutageError, PositionsChangedError, RestartNeededError
 from exactlog.eos.processing.job import ProcessorJob
+from exactlog.eos.processing.positions import database_check
+from exactlog.eos.processing.positions.histories import HistoryFetcher
+from exactlog.eos.processing.positions.row_gaps import RowGap, gaps_between, group_offsets, is_input
+from exactlog.eos.processing.positions.starts import report_loss
 from exactlog.eos.processing.processor_format import GroupOffset, Progress
 from exactlog.eos.processing.refill.batches import ACCEPT_LOSS, RefillDispatcher
 from exactlog.eos.processing.refill.held_input import held_spans
 from exactlog.eos.processing.refill.letters import DeadLetterIndex
 from exactlog.eos.processing.refill.reader import RangeReader
-from exactlog.eos.processing.row_gaps import RowGap, gaps_between, group_offsets, is_input
-from exactlog.eos.processing.sql import database_check
-from exactlog.eos.processing.starts import report_loss
+from exactlog.eos.runtime.admin import TopicAdmin
+from exactlog.eos.runtime.interruptions import DatabaseOutageError, PositionsChangedError, RestartNeededError
 
 if TYPE_CHECKING:
     from exactlog.eos.processing.sql.calls import SqlHandlerCaller

@@ -13,12 +13,12 @@ from typing import Any, Final
 from confluent_kafka import KafkaException, TopicPartition
 
 from exactlog.eos.consumer_state import PartitionKey
-from exactlog.eos.processing import inbox
-from exactlog.eos.processing.assignment import Assignment
-from exactlog.eos.processing.clients import POLL_S, new_consumer
+from exactlog.eos.processing.group.clients import POLL_S, new_consumer
+from exactlog.eos.processing.input import inbox
+from exactlog.eos.processing.input.assignment import Assignment
+from exactlog.eos.processing.input.merge import TimeMerge, oldest
+from exactlog.eos.processing.input.partition import PendingRecord
 from exactlog.eos.processing.job import ProcessorJob
-from exactlog.eos.processing.merge import TimeMerge, oldest
-from exactlog.eos.processing.partition import PendingRecord
 from exactlog.eos.processing.records import Record, partition_of
 
 _FETCH_WAIT_MS: Final = 20

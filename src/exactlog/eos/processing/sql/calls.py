@@ -26,24 +26,25 @@ from time import monotonic
 from typing import Any, Final, cast
 
 from exactlog.concurrency.held_tasks import start_task
-from exactlog.eos.processing.admin import TopicAdmin
-from exactlog.eos.processing.batch import BATCH_BYTES_MAX, Handled, Output, output_bytes
-from exactlog.eos.processing.calls import CallResults, HandlerCaller
-from exactlog.eos.processing.clients import ClientPair
-from exactlog.eos.processing.event_loops import RunCoroutine
-from exactlog.eos.processing.failures import LETTER_HINT, is_outage, record_failed
-from exactlog.eos.processing.interruptions import (
+from exactlog.eos.processing.batch import BATCH_BYTES_MAX, Handled
+from exactlog.eos.processing.calls.caller import CallResults, HandlerCaller
+from exactlog.eos.processing.calls.event_loops import RunCoroutine
+from exactlog.eos.processing.calls.failures import LETTER_HINT, is_outage, record_failed
+from exactlog.eos.processing.calls.list_calls import ListCaller
+from exactlog.eos.processing.group.clients import ClientPair
+from exactlog.eos.processing.job import ProcessorJob
+from exactlog.eos.processing.records import Record, partition_of
+from exactlog.eos.processing.sql.progress import SqlProgress
+from exactlog.eos.runtime.admin import TopicAdmin
+from exactlog.eos.runtime.interruptions import (
     AbortedError,
     DatabaseOutageError,
     LookupInterruptedError,
     OutputRejectedError,
     raising_interruptions,
 )
-from exactlog.eos.processing.job import ProcessorJob
-from exactlog.eos.processing.list_calls import ListCaller
-from exactlog.eos.processing.records import Record, partition_of
-from exactlog.eos.processing.sql.output_checks import OutputValidator
-from exactlog.eos.processing.sql.progress import SqlProgress
+from exactlog.eos.runtime.output import Output, output_bytes
+from exactlog.eos.runtime.output_checks import OutputValidator
 from exactlog.sql.errors import RejectedError, SerializationError, SharedCommitError
 from exactlog.sql.failures import REPEATS_MAX, check_not_interrupted, exceeded_limit
 from exactlog.sql.guard import UNFINISHED

@@ -29,9 +29,8 @@ from exactlog.core.journal.errors import Retriable
 from exactlog.core.log.positions import ReadPosition
 from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.processing.batch import Handled, last_records
-from exactlog.eos.processing.clients import POLL_S
 from exactlog.eos.processing.earlier_letters import EarlierLetters
-from exactlog.eos.processing.interruptions import DatabaseOutageError, PositionsChangedError
+from exactlog.eos.processing.group.clients import POLL_S
 from exactlog.eos.processing.job import ProcessorJob
 from exactlog.eos.processing.processor_format import (
     LetterTopic,
@@ -46,6 +45,7 @@ from exactlog.eos.processing.processor_format import (
     encode_progress,
 )
 from exactlog.eos.processing.records import StoredRecord, position_after
+from exactlog.eos.runtime.interruptions import DatabaseOutageError, PositionsChangedError
 from exactlog.sql.database import Database
 from exactlog.sql.errors import LockTimeoutError, SerializationError
 from exactlog.sql.failures import translating_errors

@@ -1,0 +1,1 @@
+"""The calls of the handler, and their output or failure."""

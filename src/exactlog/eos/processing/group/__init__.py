@@ -1,0 +1,1 @@
+"""A worker's clients, and its membership in the group."""

@@ -1,0 +1,1 @@
+"""The records that a worker has polled and not yet committed."""

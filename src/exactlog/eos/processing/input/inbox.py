@@ -1,0 +1,81 @@
+"""Feeds a handler that has one call at a time. A record that waits for a retry holds its whole partition."""
+
+from collections.abc import Sequence
+from time import monotonic
+from typing import Protocol
+
+from exactlog.eos.processing.batch import BATCH_BYTES_MAX, Handled
+from exactlog.eos.processing.group.clients import POLL_S
+from exactlog.eos.processing.input.assignment import Assignment
+from exactlog.eos.processing.input.partition import PendingRecord
+from exactlog.eos.processing.records import RecordList
+
+
+class Inbox(Protocol):
+    """Polls for a serial handler, and decides the order between the partitions."""
+
+    def poll(self, records_max: int) -> None:
+        """Poll at least once, and until a batch is ready or the consumer has no further record."""
+
+    def ready(self, count: int) -> list[PendingRecord]:
+        """Return the next records in order. They begin with the first unhandled record of their partition."""
+
+    def note_failure(self, pending: PendingRecord, seconds: float, *, is_outage: bool) -> None:
+        """Call this when a record is held for a retry, with the duration of the calls that ended in its failure."""
+
+    def hold_for_database(self, first: PendingRecord, reason: str) -> None:
+        """Hold the ready records, because the database is unavailable."""
+
+
+class FetchOrder:
+    """The `Inbox` that keeps the records in the order of their fetches."""
+
+    def __init__(self, assignment: Assignment, *, takes_lists: bool) -> None:
+        self._assignment = assignment
+        self._find_ready = assignment.ready_by_partition if takes_lists else assignment.ready
+
+    def poll(self, records_max: int) -> None:
+        assignment = self._assignment
+        for partition in assignment:
+            if not partition.is_held and not partition.retries:
+                assignment.resume(partition)
+        release_due(assignment)
+        ready = assignment.ready()
+        size_bytes = sum(len(each.record) for each in ready)
+        room = records_max - len(ready) if size_bytes < BATCH_BYTES_MAX else 0
+        for pending in assignment.poll(0 if ready else POLL_S, max(room, 1)):
+            size_bytes += len(pending.record)
+            if size_bytes >= BATCH_BYTES_MAX:
+                return
+
+    def ready(self, count: int) -> list[PendingRecord]:
+        return self._find_ready()[:count]
+
+    def note_failure(self, pending: PendingRecord, seconds: float, *, is_outage: bool) -> None:
+        """Do nothing, because a released record queues behind the ready ones."""
+
+    def hold_for_database(self, first: PendingRecord, reason: str) -> None:  # noqa: ARG002  each partition has a retry
+        for partition in self._assignment:
+            if partition.unhandled and not partition.is_held:
+                hold_for_retry(self._assignment, partition.unhandled[0], reason)
+
+
+def release_due(assignment: Assignment) -> None:
+    for partition in assignment:
+        if partition.is_held and any(monotonic() >= retry.due for retry in partition.retries.values()):
+            assignment.release(partition)
+
+
+def finish_first(assignment: Assignment, ready: Sequence[PendingRecord], handled: Sequence[Handled]) -> int:
+    """Give the first ready records the output of their calls, and return their number."""
+    count = 0
+    for record, outputs in handled:
+        pending = ready[count]
+        count += pending.partition.join(record) if type(record) is RecordList else 1
+        assignment.finish(pending, outputs)
+    return count
+
+
+def hold_for_retry(assignment: Assignment, pending: PendingRecord, reason: str) -> None:
+    assignment.schedule_retry(pending, reason)
+    pending.partition.is_held = True

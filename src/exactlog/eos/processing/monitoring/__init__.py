@@ -1,0 +1,1 @@
+"""A worker's metrics, and its warnings about its output."""
