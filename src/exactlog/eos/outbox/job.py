@@ -1,7 +1,8 @@
 """The arguments and the state that a `Relay` shares with its current run."""
 
-from time import monotonic
+from time import monotonic, time
 
+from exactlog.core.model.clock import Clock
 from exactlog.core.model.metrics import Registry
 from exactlog.eos.runtime.settings import MARK_TOPIC_PREFIX, ClientSettings
 from exactlog.eos.runtime.status import WaitReasons
@@ -44,7 +45,14 @@ class RelayJob:
     """A relay's checked arguments, and what it reports. Signal handlers set `is_stopping` without a lock."""
 
     def __init__(
-        self, database: object, settings: ClientSettings, *, name: str, takeover_s: float, poll_s: float
+        self,
+        database: object,
+        settings: ClientSettings,
+        *,
+        name: str,
+        takeover_s: float,
+        poll_s: float,
+        clock: Clock | None,
     ) -> None:
         self.database = database
         self.settings = settings
@@ -52,6 +60,11 @@ class RelayJob:
         self.mark_topic = MARK_TOPIC_PREFIX + name
         self.takeover_s = takeover_s
         self.poll_s = poll_s
+        self.clock = clock
         self.is_stopping = False
         self.waits = WaitReasons(f"The relay of outbox {name}")
         self.metrics = RelayMetrics(name, self.waits)
+
+    def now_ms(self) -> int:
+        """Return the time for a record."""
+        return int(time() * 1000) if self.clock is None else self.clock.now_ms()

@@ -1,8 +1,10 @@
 """A relay's side of the broker: it fences earlier relays, reads their marks, and commits batches with new ones."""
 
+import logging
 from collections.abc import Callable, Generator, Sequence
 from contextlib import closing
-from time import monotonic
+from operator import itemgetter
+from time import monotonic, sleep
 from typing import Any, Final
 
 from confluent_kafka import KafkaError, KafkaException, TopicPartition, cimpl
@@ -17,7 +19,10 @@ from exactlog.eos.runtime.interruptions import AbortedError, OutputRejectedError
 from exactlog.eos.runtime.output import Output
 from exactlog.eos.runtime.producer import BAD_RECORD, MISSING_TOPIC, TOO_LARGE, OutputProducer
 
+_logger = logging.getLogger("exactlog.eos")
+
 _STEP_S: Final = 0.25
+_SKEW_MS_MAX: Final = 5_000
 _MARK_SETTINGS: Final = {"cleanup.policy": "compact", "min.compaction.lag.ms": str(7 * 86_400_000)}
 """The last mark never expires, and a week of earlier ones shows which rows of a restored database are published."""
 _BAD_TOPIC: Final = MISSING_TOPIC | {"TOPIC_AUTHORIZATION_FAILED", "TOPIC_EXCEPTION"}
@@ -44,6 +49,7 @@ class MarkedLog:
         self._keep_alive = keep_alive
         self._timeout_s: float = job.settings.producer["transaction.timeout.ms"] / 1000
         self._start_offset = self.end_offset = 0
+        self._last_ms = 0  # the last mark's timestamp, which no earlier record of any relay exceeds
         certificates = CertificateWatch(job.settings.producer, job.waits)
         try:
             self.producer = OutputProducer(job.settings.producer, certificates, is_traced=True)
@@ -91,8 +97,18 @@ class MarkedLog:
                     raise KafkaException(error)
                 if not error and record.key() == MARK_KEY:
                     where = f"the mark at offset {record.offset()} of {self._topic}"
+                    self._last_ms = record.timestamp()[1]
                     yield record.offset(), decode(Mark, record.value() or b"", where=where)
                 position, deadline = record.offset() + (not error), monotonic() + self._timeout_s
+
+    def next_ms(self) -> int:
+        """Return the first timestamp of a batch. Wait for it if the last batch came from a faster clock."""
+        if (ahead_ms := self._last_ms - self._job.now_ms()) > _SKEW_MS_MAX:
+            text = "%s has a clock %.0f s behind that of the last batch, so a Processor may take newer records first."
+            _logger.warning(text, self._job.waits.worker, ahead_ms / 1000)
+            self._last_ms = 0
+        self._wait_until(self._last_ms)
+        return max(self._job.now_ms(), self._last_ms + 1)
 
     def commit(self, mark: Mark, outputs: Sequence[Output]) -> int:
         """Commit records with their mark, and return its offset. An `AbortedError` is due to the records."""
@@ -103,9 +119,10 @@ class MarkedLog:
             reports.on_delivery(error, record)
             offsets.append(record.offset())
 
+        last_ms = max(map(itemgetter(4), outputs)) if outputs else self.next_ms()
         producer.begin()
         try:
-            producer.client.produce(self._topic, encode(mark), MARK_KEY, 0, on_delivery=on_delivery)
+            producer.client.produce(self._topic, encode(mark), MARK_KEY, 0, timestamp=last_ms, on_delivery=on_delivery)
             producer.produce(outputs)
             producer.flush(monotonic() + self._timeout_s)
             if reports.undelivered is not None:
@@ -116,12 +133,18 @@ class MarkedLog:
         # mark that this relay has not compared.
         if offsets != [self.end_offset]:
             raise RestartNeededError(f"the mark was not acknowledged at offset {self.end_offset} of {self._topic}")
+        self._wait_until(last_ms)
+        self._last_ms = last_ms
         producer.client.commit_transaction(self._timeout_s)
         self.end_offset += 2
         return self.end_offset - 2
 
     def close(self) -> None:
         self.producer.close()
+
+    def _wait_until(self, time_ms: int) -> None:
+        if (ahead_ms := time_ms - self._job.now_ms()) > 0:
+            sleep(min(ahead_ms, _SKEW_MS_MAX) / 1000)
 
     def _try_to_fence(self) -> KafkaError | None:
         try:

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from exactlog.concurrency.stalls import stack_of
 from exactlog.concurrency.thread_pool import SerialThread
+from exactlog.core.model.clock import Clock
 from exactlog.core.model.errors import ConfigError
 from exactlog.core.model.flags import check_flags
 from exactlog.eos.blocks import uninterrupted
@@ -37,7 +38,14 @@ class Relay:
     """
 
     def __init__(
-        self, database: object, config: str | Mapping[str, Any], *, name: str, takeover_s: float, poll_s: float
+        self,
+        database: object,
+        config: str | Mapping[str, Any],
+        *,
+        name: str,
+        takeover_s: float,
+        poll_s: float,
+        clock: Clock | None,
     ) -> None:
         with naming_missing_extra():
             _, librdkafka = import_module("confluent_kafka").libversion()
@@ -47,7 +55,9 @@ class Relay:
         settings.producer.update({key: value for key, value in _PRODUCER_DEFAULTS.items() if key not in given})
         settings.producer["transactional.id"] = topic
         settings.producer["delivery.report.only.error"] = False  # a mark's offset is in its report
-        self._new_job = partial(RelayJob, database, settings, name=name, takeover_s=takeover_s, poll_s=poll_s)
+        self._new_job = partial(
+            RelayJob, database, settings, name=name, takeover_s=takeover_s, poll_s=poll_s, clock=clock
+        )
         self._reset()
 
     def run(self, *, follow: bool = True, accept_loss: bool = False) -> None:
