@@ -17,6 +17,8 @@ from exactlog.client.ports import ACKS_LEADER, Client, ClientSettings
 from exactlog.concurrency.forks import call_in_each_child
 from exactlog.concurrency.host_process import blocked_loop_advice
 from exactlog.concurrency.interrupts import CloseGuard
+from exactlog.core.codec.json_values import is_object_class
+from exactlog.core.codec.record_values import encode_value
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.config.definition import ConfigValue, format_config_value
 from exactlog.core.model.clock import Clock
@@ -314,7 +316,8 @@ class Broker:
         A UUID is written as text. Without `partition`, the key selects it as in Kafka's Java client.
         """
         pairs = check_pairs("headers", headers.items() if isinstance(headers, Mapping) else headers)
-        encoded_headers = tuple((name, to_bytes(content)) for name, content in pairs)
+        value, declared = encode_value(value) if is_object_class(type(value)) else (value, ())
+        encoded_headers = (*declared, *((name, to_bytes(content)) for name, content in pairs))
         record = NewRecord(to_bytes(value), to_bytes(key), encoded_headers, self.clock.now_ms())
 
         async def write() -> None:

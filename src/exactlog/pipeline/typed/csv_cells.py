@@ -16,6 +16,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from exactlog.core.codec.types_header_format import declare
 from exactlog.pipeline.typed.advice import advise_columns, comma_flags, filled_cells, shortened
 from exactlog.pipeline.typed.cells import MISFITS, CellRules
 from exactlog.pipeline.typed.infer import number_in_text, time_shape
@@ -31,7 +32,6 @@ from exactlog.pipeline.typed.record_times import earlier_reading
 from exactlog.pipeline.typed.shapes import Shape, merge
 from exactlog.pipeline.typed.text_columns import nullified, text_set, translated
 from exactlog.pipeline.typed.time_columns import may_be_time, plain_times
-from exactlog.pipeline.typed.types_header_format import declare
 from exactlog.pipeline.typed.value_conventions import ValueFormat
 
 _JSON_NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][-+]?[0-9]{1,2})?")  # so 007 is text

@@ -79,10 +79,13 @@ def widen(
 
 
 def _checked(stated: Shape, found: Shape) -> Shape:
-    """Note whether doubles hold the values of a declared decimal, because another source may declare it as DOUBLE."""
+    """Note whether doubles hold the values of a declared decimal, because another source may declare it as DOUBLE.
+
+    The members that a declared object leaves out keep their inferred shapes.
+    """
     if isinstance(stated, dict):
         members = found if isinstance(found, dict) else {}
-        return {name: _checked(shape, members.get(name)) for name, shape in stated.items()}
+        return members | {name: _checked(shape, members.get(name)) for name, shape in stated.items()}
     if isinstance(stated, list):
         return [_checked(stated[0], found[0] if isinstance(found, list) else None)]
     if isinstance(stated, Numbers) and stated.is_decimal:

@@ -3,7 +3,6 @@
 docs/formats/types_header_format.md describes it.
 """
 
-from collections.abc import Mapping
 from functools import lru_cache
 from typing import Final
 
@@ -11,23 +10,16 @@ import msgspec
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from exactlog.core.codec.types_header_format import FORMAT_VERSION, HEADER_NAME, declare
 from exactlog.pipeline.typed.encode import has_variant
 from exactlog.pipeline.typed.infer import DEPTH_MAX
 from exactlog.pipeline.typed.json_objects import leaves
 from exactlog.pipeline.typed.shapes import DECIMAL_DIGITS_MAX, Fields, MapOf, Shape, shape_of_ddl
 from exactlog.type_preparation import prepared
 
-HEADER_NAME: Final = "exactlog.types"
-
-_FORMAT_VERSION: Final = 1
 _MAP: Final = "map"
 _EVIDENT: Final = frozenset({"bigint", "string", "boolean"})
 _HEADERS: Final = pa.list_(pa.struct([("name", pa.string()), ("value", pa.binary())]))
-
-
-def declare(types: Mapping[str, object]) -> bytes | None:
-    """Encode types. Return None if there are none."""
-    return msgspec.json.encode({"v": _FORMAT_VERSION, "fields": types}) if types else None
 
 
 def types_header(rows: pa.RecordBatch) -> pa.Array:
@@ -65,7 +57,7 @@ def parse_declaration(declaration: bytes) -> Fields:
         return {}
     if isinstance(version := types.get("v"), int):  # In the short form, a field named v has a type, never a number.
         fields = types.get("fields")
-        types = fields if version == _FORMAT_VERSION and isinstance(fields, dict) else {}
+        types = fields if version == FORMAT_VERSION and isinstance(fields, dict) else {}
     return {name: shape for name, declared in types.items() if (shape := _shape(declared, depth=1)) is not None}
 
 
