@@ -51,7 +51,7 @@ class LocalRequests:
                 self._dispatcher.connection_closed(connection)
         return b"".join(reply.parts or ()) if failure is None else failure
 
-    def _dispatch(self, connection: "_OneRequest", frame: bytearray, reply: Reply) -> None:
+    def _dispatch(self, connection: _OneRequest, frame: bytearray, reply: Reply) -> None:
         try:
             self._dispatcher.frame_received(connection, frame, reply)
         except Exception:  # the request may be partly applied, so the caller must see an unknown outcome

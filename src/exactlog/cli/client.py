@@ -5,15 +5,13 @@ import contextlib
 import dataclasses
 import signal
 from collections.abc import Awaitable, Callable, Iterator, Mapping
-from typing import Final, TypeVar
+from typing import Final
 
 from exactlog.cli.client_properties import read_properties
 from exactlog.cli.settings import Settings
 from exactlog.client.adapters import ClientUrlError, bootstrap_addresses, connect
 from exactlog.client.ports import Client, ClientSettings
 from exactlog.core.security.client_properties import ClientProperties
-
-Result = TypeVar("Result")
 
 DEADLINE_MS: Final = 10_000  # per operation: enough for a slow disk, short enough for interactive use
 FIRST_CONNECTION_MS: Final = 1_000  # lets a script use a broker that it has only just started

@@ -4,7 +4,7 @@ import shlex
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from typing import Final, TypeAlias
+from typing import Final
 
 from msgspec import Struct
 
@@ -23,7 +23,7 @@ from exactlog.core.model.ids import Offset, TimestampMs, TopicPartition
 _LOOK_BACK_OFFSETS: Final = 10_000
 """How far before a group's progress each partition is searched for other groups' letters."""
 
-_LastLetters: TypeAlias = dict[tuple[TopicPartition, TopicPartition], int]
+type _LastLetters = dict[tuple[TopicPartition, TopicPartition], int]
 """The offset of a group's last letter, for each partition of the dead-letter topic and each source."""
 
 

@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Itera
 from concurrent.futures import CancelledError, Future
 from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from functools import partial, wraps
-from typing import Any, Concatenate, Final, NoReturn, TypeVar
+from typing import Any, Concatenate, Final, NoReturn
 
 from exactlog.concurrency.finalizers import safe_in_finalizer
 from exactlog.concurrency.handler_threads import handler_thread
@@ -19,8 +19,6 @@ from exactlog.concurrency.interrupts import CloseGuard
 from exactlog.concurrency.thread_pool import ThreadPool, works_for
 from exactlog.core.model.errors import ExactlogError
 
-Result = TypeVar("Result")
-Item = TypeVar("Item")
 Cleanup = Callable[[], Coroutine[Any, Any, object]]
 
 ITEMS_AT_A_TIME: Final = 100
@@ -113,7 +111,7 @@ class BlockingLoop:
                 "worker_process_init signal",
             )
 
-    def submit(self, work: Coroutine[Any, Any, Result]) -> Future[Result]:
+    def submit[Result](self, work: Coroutine[Any, Any, Result]) -> Future[Result]:
         """Schedule a coroutine without waiting for it. Coroutines start in the order of submission."""
         future = self._if_open(submit_task, work, self._loop)
         if future is None:
@@ -126,11 +124,11 @@ class BlockingLoop:
         if self._if_open(self._loop.call_soon_threadsafe, callback) is None:
             self._reject()
 
-    def _if_open(self, schedule: Callable[..., Result], *arguments: object) -> Result | None:
+    def _if_open[Result](self, schedule: Callable[..., Result], *arguments: object) -> Result | None:
         """Call a function that gives the loop work. Return None instead if the loop would never finish that work."""
         return None if self.is_inherited else self.guard.call(self._schedule, schedule, arguments)
 
-    def _schedule(self, schedule: Callable[..., Result], arguments: tuple[object, ...]) -> Result | None:
+    def _schedule[Result](self, schedule: Callable[..., Result], arguments: tuple[object, ...]) -> Result | None:
         with self._submitting:
             return None if self._is_closed else schedule(*arguments)
 
@@ -138,7 +136,7 @@ class BlockingLoop:
         self.check_process()
         raise self._closed()
 
-    def wait(self, work: Coroutine[Any, Any, Result]) -> Result:
+    def wait[Result](self, work: Coroutine[Any, Any, Result]) -> Result:
         """Run a coroutine and return its result. If the caller is interrupted, cancel it and wait until it ends."""
         if threading.current_thread() is self._thread:
             work.close()
@@ -170,7 +168,7 @@ class BlockingLoop:
         elif inspect.getcoroutinestate(work) == inspect.CORO_CREATED:
             work.close()
 
-    def iterate(self, items: AsyncIterator[Item], *, items_at_a_time: int = ITEMS_AT_A_TIME) -> Generator[Item]:
+    def iterate[Item](self, items: AsyncIterator[Item], *, items_at_a_time: int = ITEMS_AT_A_TIME) -> Generator[Item]:
         """Yield the items of an async iterator, and close it when the caller stops iterating.
 
         Items are read ahead, but an error is raised only after the items before it have been yielded.
@@ -189,7 +187,7 @@ class BlockingLoop:
             self._clean_up(cleanup)
 
     @contextmanager
-    def within(self, block: AbstractAsyncContextManager[Item]) -> Iterator[Item]:
+    def within[Item](self, block: AbstractAsyncContextManager[Item]) -> Iterator[Item]:
         """Use an async context manager as a blocking one.
 
         In a forked child the exit handler never runs: an exception propagates, and a normal exit raises `ForkedError`.

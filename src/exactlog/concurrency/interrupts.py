@@ -6,10 +6,6 @@ an exception, as Ctrl-C and time limits do, or it can call the very handle that 
 
 import threading
 from collections.abc import Callable
-from typing import ParamSpec, TypeVar
-
-P = ParamSpec("P")
-Result = TypeVar("Result")
 
 
 def despite_interrupt(cleanup: Callable[[], object]) -> None:
@@ -33,7 +29,7 @@ class CloseGuard(threading.local):
         """The closes that arrived during each guarded call, by the id of its thread or greenlet. If gevent patched
         Python after the import, all greenlets share this thread-local."""
 
-    def call(self, function: Callable[P, Result], /, *args: P.args, **kwargs: P.kwargs) -> Result:
+    def call[**P, Result](self, function: Callable[P, Result], /, *args: P.args, **kwargs: P.kwargs) -> Result:
         """Call a function, and then any close that arrived meanwhile, even if the function has raised."""
         caller = threading.get_ident()
         if caller in self._postponed:

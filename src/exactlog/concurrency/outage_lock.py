@@ -77,11 +77,11 @@ class OutageLock:
         self._queue: deque[tuple[Waiter, asyncio.Future[None]]] = deque()
         self._checked_at = -math.inf
 
-    def turn(self) -> "Turn":
+    def turn(self) -> Turn:
         """Return a new turn, which does not hold the lock yet."""
         return Turn(self)
 
-    def turn_to_close(self) -> "Turn":
+    def turn_to_close(self) -> Turn:
         """Return a turn that waits through an outage, for a call that must release resources in any case."""
         return _ClosingTurn(self)
 

@@ -7,12 +7,8 @@ import weakref
 from collections.abc import Callable
 from concurrent.futures import Executor, Future, ThreadPoolExecutor
 from functools import partial
-from typing import ParamSpec, TypeVar
 
 from exactlog.concurrency.handler_threads import handler_thread
-
-P = ParamSpec("P")
-Result = TypeVar("Result")
 
 
 class ThreadPool(ThreadPoolExecutor):
@@ -21,7 +17,7 @@ class ThreadPool(ThreadPoolExecutor):
     Python stops all pools at that point, although other threads and `atexit` functions may still use the broker.
     """
 
-    def submit(self, work: Callable[P, Result], /, *args: P.args, **kwargs: P.kwargs) -> Future[Result]:
+    def submit[**P, Result](self, work: Callable[P, Result], /, *args: P.args, **kwargs: P.kwargs) -> Future[Result]:
         try:
             return super().submit(work, *args, **kwargs)
         except RuntimeError:
@@ -50,7 +46,7 @@ class SerialThread(Executor):
         weakref.finalize(self, self._queue.put, None).atexit = False
         self._is_shut_down = False
 
-    def submit(self, work: Callable[P, Result], /, *args: P.args, **kwargs: P.kwargs) -> Future[Result]:
+    def submit[**P, Result](self, work: Callable[P, Result], /, *args: P.args, **kwargs: P.kwargs) -> Future[Result]:
         if self._is_shut_down:
             raise RuntimeError(f"the thread {self._thread.name} accepts no work after its shutdown")
         if self._thread.ident is None:

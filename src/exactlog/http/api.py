@@ -4,7 +4,7 @@ import asyncio
 import re
 from collections.abc import Awaitable, Callable, Mapping
 from functools import cache
-from typing import Annotated, Any, Final, TypeVar
+from typing import Annotated, Any, Final
 
 from msgspec import UNSET, Meta, Struct, defstruct
 from msgspec.structs import asdict, replace
@@ -61,8 +61,6 @@ HEADER_PARAMETERS: Final[Mapping[str, Any]] = {
 
 _PARTITION: Final = "/topics/{topic}/partitions/{partition}"
 
-Function = TypeVar("Function", bound=Callable[..., Awaitable[Any]])
-
 
 class Endpoint(Struct, frozen=True, kw_only=True):
     """One operation.
@@ -106,7 +104,12 @@ ENDPOINTS: Final[list[Endpoint]] = []
 """In the order in which paths are matched."""
 
 
-def _endpoint(method: str, path: str, result: type | str | None, **options: Any) -> Callable[[Function], Function]:  # noqa: ANN401
+def _endpoint[Function: Callable[..., Awaitable[Any]]](
+    method: str,
+    path: str,
+    result: type | str | None,
+    **options: Any,  # noqa: ANN401
+) -> Callable[[Function], Function]:
     def register(function: Function) -> Function:
         ENDPOINTS.append(Endpoint(method=method, path=PREFIX + path, function=function, result=result, **options))
         return function

@@ -44,7 +44,7 @@ class Caller(Struct, frozen=True):
     hold: Hold
     identity: Identity = Identity()
 
-    def as_broker(self) -> "Caller":
+    def as_broker(self) -> Caller:
         """Return access for the server's own housekeeping, which the stored ACLs do not restrict."""
         return replace(self, identity=Identity(BROKER_PRINCIPAL)) if self.services.config.acl_enabled else self
 

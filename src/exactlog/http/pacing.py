@@ -4,12 +4,10 @@ import asyncio
 from asyncio.tasks import sleep
 from collections.abc import Callable
 from time import perf_counter
-from typing import Final, TypeVar
+from typing import Final
 
 from exactlog.core.model.steps import Steps
 from exactlog.http.limits import SEARCHES_MAX
-
-T = TypeVar("T")
 
 _SLICE_S: Final = 0.0002
 _REST_S: Final = 0.001
@@ -45,7 +43,7 @@ class Pacer:
             await sleep(_REST_S if now < self._busy_until else 0)
         self._slice_end = perf_counter() + _SLICE_S
 
-    async def run(self, steps: Steps[T]) -> T:
+    async def run[T](self, steps: Steps[T]) -> T:
         """Run steps that do not handle the errors of their functions."""
         result = None
         try:

@@ -234,7 +234,7 @@ class OpenJournals:
             )
 
     async def copy(
-        self, source: str, target: str, *, partitions: int | None = None, to: "OpenJournals | None" = None
+        self, source: str, target: str, *, partitions: int | None = None, to: OpenJournals | None = None
     ) -> CopiedTopic:
         """Copy a topic's journals, snapshots and settings into a new topic. Stop the writers first.
 

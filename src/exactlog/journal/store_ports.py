@@ -35,7 +35,7 @@ attribute `row_bytes_max`, and writers then reject larger events and snapshots.
 
 from collections.abc import AsyncIterator, Mapping, Sequence
 from datetime import date
-from typing import Protocol, Self, TypeAlias, runtime_checkable
+from typing import Protocol, Self, runtime_checkable
 from uuid import UUID
 
 from exactlog.core.journal.batches import Batch
@@ -180,7 +180,7 @@ class PartitionJournal(Protocol):
         """Return the writer for one journal. Different journals may be written concurrently."""
 
 
-Outcomes: TypeAlias = Mapping[str, KeyPlan | ExactlogError]
+type Outcomes = Mapping[str, KeyPlan | ExactlogError]
 """For each journal id, the plan that was executed, or the permanent error that prevented it."""
 
 

@@ -51,7 +51,7 @@ class Claim:
         writer: the partition's shared writer.
     """
 
-    def __init__(self, owner: "DirectoryOwner", name: str, writer: TableWriter) -> None:
+    def __init__(self, owner: DirectoryOwner, name: str, writer: TableWriter) -> None:
         self.writer = writer
         self._owner = owner
         self._name = name

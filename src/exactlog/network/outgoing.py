@@ -2,9 +2,9 @@
 
 import asyncio
 from collections.abc import Sequence
-from typing import Final, TypeAlias
+from typing import Final
 
-Part: TypeAlias = bytes | bytearray | memoryview
+type Part = bytes | bytearray | memoryview
 
 JOIN_BYTES_MAX: Final = 16 * 1024  # below this size, a copy is cheaper than another system call or vector entry
 

@@ -2,7 +2,7 @@
 
 import asyncio
 import os
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 from msgspec import Struct
 
@@ -31,7 +31,7 @@ class InMemory(Struct, frozen=True):
     """`memory:`: a broker in this process that stores nothing on disk."""
 
 
-LogLocation: TypeAlias = AtBrokers | InDirectory | InMemory
+type LogLocation = AtBrokers | InDirectory | InMemory
 
 
 def parse_log_url(url: str, *, what: str) -> LogLocation:

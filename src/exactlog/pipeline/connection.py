@@ -56,7 +56,7 @@ class Connection(Struct, frozen=True):
         force_setattr(self, "bootstrap", _addresses(self.bootstrap, "bootstrap"))
 
     @classmethod
-    def of(cls, properties: Mapping[str, str]) -> "Connection":
+    def of(cls, properties: Mapping[str, str]) -> Connection:
         """Build the `bootstrap` argument of a job from librdkafka's properties, including `bootstrap.servers`.
 
         Raises:

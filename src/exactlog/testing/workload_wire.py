@@ -60,7 +60,7 @@ class WireSystem:
         if created.error_code:
             raise KafkaError(ErrorCode(created.error_code), f"create topic {name}: {created.error_message}")
 
-    def connect(self) -> "WireSession":
+    def connect(self) -> WireSession:
         session = WireSession(self._address, transaction_version=self.transaction_version)
         self._sessions.append(session)
         return session

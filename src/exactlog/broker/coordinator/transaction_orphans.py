@@ -13,7 +13,6 @@ import logging
 from asyncio.tasks import sleep
 from collections.abc import Awaitable, Callable, Sequence
 from enum import Enum, auto
-from typing import TypeAlias
 
 from exactlog.broker.coordinator.shard_runner import ShardRunner
 from exactlog.broker.coordinator.shards import LoadedShards
@@ -37,8 +36,8 @@ from exactlog.storage.partition.waiters import await_callback
 
 _logger = logging.getLogger(__name__)
 
-_Runner: TypeAlias = ShardRunner[TransactionShard]
-_Shards: TypeAlias = LoadedShards[TransactionShard]
+type _Runner = ShardRunner[TransactionShard]
+type _Shards = LoadedShards[TransactionShard]
 
 _BACKOFF_S = Backoff(first=0.1, longest=10.0)
 

@@ -45,7 +45,7 @@ class DelayedResponse:
         broker: BrokerServices,
         *,
         delay_ms: int,
-        on_released: Callable[["DelayedResponse"], object],
+        on_released: Callable[[DelayedResponse], object],
     ) -> None:
         self._slot = slot
         self._broker = broker

@@ -3,7 +3,7 @@
 This is generic and slow. It is meant for fault injection, not for handlers.
 """
 
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 from uuid import UUID
 
 from msgspec import Struct, field
@@ -13,7 +13,7 @@ from exactlog.core.config.definition import ConfigResourceType
 from exactlog.core.model.ids import ZERO_UUID
 from exactlog.core.protocol.messages.find_coordinator import FindCoordinatorRequest
 
-TopicKey: TypeAlias = str | UUID
+type TopicKey = str | UUID
 """A topic, by its name or by its id."""
 
 _GROUPS: Final = frozenset({"group_id", "group_ids", "groups", "groups_names"})

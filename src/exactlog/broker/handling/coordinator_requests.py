@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Coroutine, Sequence
-from typing import Any, TypeAlias
+from typing import Any
 
 from msgspec import Struct
 
@@ -16,7 +16,7 @@ from exactlog.core.group.shard import GroupShard
 from exactlog.core.model.decisions import Decision, Outcome, PendingResponse, Waiter
 from exactlog.core.model.error_code import ErrorCode
 
-Later: TypeAlias = Coroutine[None, None, None] | None
+type Later = Coroutine[None, None, None] | None
 """A coroutine that the caller must await, or None if the request was already submitted."""
 
 type Decide[AnyMachine: Machine] = Callable[[AnyMachine, Waiter, int], Decision]
@@ -68,7 +68,7 @@ async def _submit_when_loaded[AnyMachine: Machine](
 class Slot:
     """One of several outcomes that a request waits for."""
 
-    def __init__(self, collector: "OutcomeCollector", index: int) -> None:
+    def __init__(self, collector: OutcomeCollector, index: int) -> None:
         self._collector = collector
         self._index = index
 
@@ -93,7 +93,7 @@ class OutcomeCollector:
             context.respond(respond(()))
 
     @property
-    def slots(self) -> "list[Slot]":
+    def slots(self) -> list[Slot]:
         """A waiter for each outcome. Storing them here would keep the request in a reference cycle."""
         return [Slot(self, index) for index in range(len(self._outcomes))]
 

@@ -1,7 +1,6 @@
 """Validates the partitions of an offset commit: they must exist, and the client must be allowed to read them."""
 
 from collections.abc import Iterator, Sequence
-from typing import TypeAlias
 
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.group.requests import NewOffset
@@ -11,7 +10,7 @@ from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.core.protocol.messages.offset_commit import OffsetCommitRequestTopic
 from exactlog.core.protocol.messages.txn_offset_commit import TxnOffsetCommitRequestTopic
 
-RequestedTopic: TypeAlias = OffsetCommitRequestTopic | TxnOffsetCommitRequestTopic
+type RequestedTopic = OffsetCommitRequestTopic | TxnOffsetCommitRequestTopic
 
 
 class RequestedOffsets:

@@ -6,7 +6,7 @@ the end of the connection that opened it. Closing releases the member's records.
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import Final, TypeAlias, TypeVar
+from typing import Final
 from uuid import UUID
 
 from exactlog.broker.coordinator.share_sessions import ShareSession
@@ -35,8 +35,7 @@ ACKNOWLEDGE_MESSAGES: Final = {
     "A lock expires after share.record.lock.duration.ms."
 }
 
-PartitionId: TypeAlias = tuple[UUID, int]
-Entry = TypeVar("Entry")
+type PartitionId = tuple[UUID, int]
 
 
 class SessionRequest:
@@ -64,7 +63,7 @@ class SessionRequest:
     @classmethod
     async def begin(
         cls, request: ShareFetchRequest | ShareAcknowledgeRequest, context: RequestContext
-    ) -> "SessionRequest":
+    ) -> SessionRequest:
         """Advance the session and apply the acknowledgements.
 
         Raises:
@@ -149,7 +148,9 @@ class SessionRequest:
     def share_partition(self, partition_id: PartitionId) -> SharePartition:
         return SharePartition(self.shard.group_id, *partition_id)
 
-    def change_window(self, partition_id: PartitionId, change: Callable[[ShareWindow, RecordLock], Entry]) -> Entry:
+    def change_window[Entry](
+        self, partition_id: PartitionId, change: Callable[[ShareWindow, RecordLock], Entry]
+    ) -> Entry:
         """Decide a change of a window. It may give records to the new lock that it is passed."""
         share_partition = self.share_partition(partition_id)
         lock = RecordLock(share_partition, self.member_id, self.config.share_delivery_count_limit)

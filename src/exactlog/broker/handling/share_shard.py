@@ -1,7 +1,7 @@
 """Gives an asynchronous handler access to the share groups and group settings of a coordinator shard."""
 
 from collections.abc import Callable, Mapping
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -21,8 +21,6 @@ from exactlog.core.model.errors import KafkaError
 from exactlog.core.model.limits import SHARE_MEMBER_ID_LENGTH_MAX
 from exactlog.storage.partition.waiters import await_callback
 
-Result = TypeVar("Result")
-
 _LIMIT_ERRORS: Final = frozenset({ErrorCode.GROUP_MAX_SIZE_REACHED, ErrorCode.POLICY_VIOLATION})
 
 
@@ -35,7 +33,7 @@ class ShareShard(Struct, frozen=True):
     machine: ShareMachine
 
     @classmethod
-    async def load(cls, group_id: str, broker: BrokerServices) -> "ShareShard":
+    async def load(cls, group_id: str, broker: BrokerServices) -> ShareShard:
         if not broker.has_share_groups:
             reason = "Share groups and group settings need cluster format 3. Run `exactlog cluster upgrade`."
             raise KafkaError(ErrorCode.UNSUPPORTED_VERSION, reason)
@@ -65,7 +63,7 @@ class ShareShard(Struct, frozen=True):
         if not (is_leader and self.runner.is_usable and self.runner.machine.shares is self.machine):
             raise KafkaError(ErrorCode.NOT_COORDINATOR)
 
-    def decide(self, work: Callable[[ShareDraft], Result]) -> Result:
+    def decide[Result](self, work: Callable[[ShareDraft], Result]) -> Result:
         """Execute a decision now. Its result may be sent only after `committed`."""
         outcomes: list[Result | KafkaError] = []
 
@@ -95,7 +93,7 @@ class ShareShard(Struct, frozen=True):
             raise KafkaError(error)
         self.check_is_current()
 
-    async def commit(self, work: Callable[[ShareDraft], Result]) -> Result:
+    async def commit[Result](self, work: Callable[[ShareDraft], Result]) -> Result:
         """Execute a decision, and return its result or raise its error when the state behind that is committed."""
         try:
             return self.decide(work)

@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from concurrent.futures import Executor, ThreadPoolExecutor
 from contextlib import asynccontextmanager
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -28,8 +28,6 @@ from exactlog.core.schemas.state import RegistryState, Source
 from exactlog.schemas.checks.checker import SchemaChecker
 from exactlog.storage.catalog.catalog import Catalog
 from exactlog.storage.rate_limited_log import RateLimitedLog
-
-T = TypeVar("T")
 
 _errors = RateLimitedLog(logging.getLogger(__name__), logging.ERROR)
 
@@ -164,7 +162,7 @@ class SchemaRegistry:
                 await self.log.append([encode_version(found)])
             return found, is_new
 
-    async def change(self, decide: Callable[[RegistryState], tuple[T, list[Entry]]]) -> T:
+    async def change[T](self, decide: Callable[[RegistryState], tuple[T, list[Entry]]]) -> T:
         """Commit the records that `decide` returns, and return its result."""
         async with self._change() as state:
             result, entries = decide(state)
@@ -274,10 +272,10 @@ class SchemaRegistry:
                 self._fingerprints[stored] = parsed.fingerprint
         return self._fingerprints[stored]
 
-    async def _check(self, work: Callable[[], T]) -> T:
+    async def _check[T](self, work: Callable[[], T]) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._checking, work)
 
-    async def _in_catalog(self, work: Callable[[], T]) -> T:
+    async def _in_catalog[T](self, work: Callable[[], T]) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._executor, work)
 
 

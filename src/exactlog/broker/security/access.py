@@ -4,7 +4,7 @@ import asyncio
 import os
 from collections.abc import Callable
 from concurrent.futures import Executor
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
@@ -23,7 +23,6 @@ from exactlog.storage.catalog.catalog import Catalog
 if TYPE_CHECKING:
     from exactlog.broker.security.tokens import Tokens
 
-Result = TypeVar("Result")
 
 _ACCOUNT_BYTES: Final = 8
 
@@ -76,7 +75,7 @@ class AccessControl:
         account = self.state.account(user)
         return lambda: account is None or self.state.account(user) != account
 
-    async def change(self, compute: Callable[[SecurityState], tuple[SecurityState, Result]]) -> Result:
+    async def change[Result](self, compute: Callable[[SecurityState], tuple[SecurityState, Result]]) -> Result:
         """Store and use the state that `compute` returns, and return its result. It runs in a thread.
 
         Raises:

@@ -2,12 +2,10 @@
 
 import asyncio
 from asyncio.tasks import sleep
-from typing import Final, TypeVar
+from typing import Final
 
 from exactlog.core.model.limits import LONG_WORK_BYTES_MAX
 from exactlog.core.model.steps import Steps
-
-T = TypeVar("T")
 
 JOBS_MAX: Final = 4
 """Each job may hold one decompressed batch. A connection runs one job at a time, so it cannot take every place."""
@@ -20,7 +18,7 @@ class LongWork:
         self._slots = asyncio.Semaphore(JOBS_MAX)
         self._held_bytes = 0
 
-    async def run_if_room(self, steps: Steps[T], *, held_bytes: int) -> T | None:
+    async def run_if_room[T](self, steps: Steps[T], *, held_bytes: int) -> T | None:
         """Like `run`, for a request that holds memory meanwhile. Return None if others hold too much already."""
         if self._held_bytes and self._held_bytes + held_bytes > LONG_WORK_BYTES_MAX:
             return None
@@ -30,7 +28,7 @@ class LongWork:
         finally:
             self._held_bytes -= held_bytes
 
-    async def run(self, steps: Steps[T]) -> T:
+    async def run[T](self, steps: Steps[T]) -> T:
         async with self._slots:
             await sleep(0)  # a request may consist of many jobs that never pause
             try:

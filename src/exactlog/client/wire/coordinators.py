@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 from enum import Enum
-from typing import Final, TypeVar
+from typing import Final
 
 from exactlog.client.wire.addresses import Address
 from exactlog.client.wire.cluster import Cluster, Lane
@@ -19,8 +19,6 @@ from exactlog.core.protocol.messages.find_coordinator import (
     FindCoordinatorResponse,
 )
 from exactlog.core.security.needs import Need, on_group, on_transactional_id
-
-Response = TypeVar("Response", bound=Message)
 
 _FIRST_VERSION_WITH_TRANSACTIONS: Final = 1
 _FIRST_VERSION_WITH_MANY: Final = 4
@@ -73,7 +71,7 @@ class Coordinators:
         """Cache the address of a broker that has listed the key as its own."""
         self._addresses[key] = address
 
-    async def request(
+    async def request[Response: Message](
         self,
         key: str,
         request: Message,

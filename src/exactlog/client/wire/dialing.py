@@ -10,14 +10,14 @@ import ipaddress
 import socket
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import Final, TypeAlias
+from typing import Final
 
 from exactlog.client.wire.addresses import Address
 from exactlog.concurrency.held_tasks import start_task
 
 HEAD_START_S: Final = 0.25
 
-Stream: TypeAlias = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+type Stream = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 
 async def open_stream(address: Address) -> Stream:

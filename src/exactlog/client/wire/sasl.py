@@ -2,7 +2,7 @@
 
 import asyncio
 import secrets
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from exactlog.client.ports import AuthenticationError
 from exactlog.client.wire.broker_versions import BrokerVersions
@@ -17,13 +17,13 @@ from exactlog.core.security.client_properties import ClientProperties
 from exactlog.core.security.credentials import SCRAM_MECHANISMS
 from exactlog.core.security.sasl import OAUTHBEARER, PLAIN, SaslError, ScramClient, plain_message
 
-Response = TypeVar("Response", bound=Message)
-
 
 class Exchange(Protocol):
     """Sends a request and returns its response."""
 
-    async def __call__(self, request: Message, response: type[Response], *, version: int) -> Response: ...
+    async def __call__[Response: Message](
+        self, request: Message, response: type[Response], *, version: int
+    ) -> Response: ...
 
 
 async def log_in(exchange: Exchange, versions: BrokerVersions, properties: ClientProperties) -> int:

@@ -3,7 +3,7 @@
 import asyncio
 import os
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from msgspec.structs import astuple
 
@@ -32,8 +32,6 @@ from exactlog.core.protocol.messages.describe_user_scram_credentials import (
 from exactlog.core.security.acls import Acl, AclFilter
 from exactlog.core.security.credentials import ITERATIONS_MIN, SALT_BYTES, ScramMechanism, salt_password
 from exactlog.core.security.needs import on_cluster
-
-Response = TypeVar("Response", bound=Message)
 
 
 class _Outcome(Protocol):
@@ -113,7 +111,7 @@ class WireSecurityAdmin:
         )
         return sorted({Acl(*astuple(each)[2:]) for result in found.filter_results for each in result.matching_acls})
 
-    async def _request(
+    async def _request[Response: Message](
         self, what: str, request: Message, kind: type[Response], outcomes: Callable[[Response], Iterable[_Outcome]]
     ) -> Response:
         is_listing = isinstance(request, DescribeAclsRequest | DescribeUserScramCredentialsRequest)

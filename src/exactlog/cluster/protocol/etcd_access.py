@@ -2,15 +2,13 @@
 
 import logging
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from exactlog.cluster.errors import LOST_STATE_HINT, EtcdUnavailableError
 from exactlog.cluster.protocol.state_store import StateStore, StoredState
 from exactlog.core.cluster.cluster_state_format import ClusterState
 from exactlog.storage.rate_limited_log import RateLimitedLog
 from exactlog.storage.runtime import SYSTEM, Runtime
-
-T = TypeVar("T")
 
 _logger = logging.getLogger(__name__)
 
@@ -54,7 +52,7 @@ class EtcdAccess:
         """Find out whether etcd accepts writes, with one whose condition never holds. A full etcd serves reads."""
         self.write(stored.revision + _FUTURE_REVISIONS, stored.cluster)
 
-    def _attempt(self, kind: str, call: Callable[[], T]) -> T | None:
+    def _attempt[T](self, kind: str, call: Callable[[], T]) -> T | None:
         try:
             result = call()
         except EtcdUnavailableError as error:

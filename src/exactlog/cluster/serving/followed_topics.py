@@ -8,7 +8,7 @@ After a compaction, and now and then to free memory, the partition is loaded aga
 import asyncio
 import logging
 from collections.abc import Callable, Iterable
-from typing import Final, TypeVar
+from typing import Final
 
 from exactlog.broker.topics.topic_registry import Topic, TopicRegistry
 from exactlog.concurrency.held_tasks import start_task
@@ -21,8 +21,6 @@ from exactlog.storage.partition.partition_log import DELETED, PartitionLog
 from exactlog.storage.rate_limited_log import RateLimitedLog
 from exactlog.storage.recovery.log_recovery import PublishedLog
 from exactlog.storage.segments.lookup import bytes_between
-
-T = TypeVar("T")
 
 _errors = RateLimitedLog(logging.getLogger(__name__), logging.ERROR)
 
@@ -156,7 +154,7 @@ class FollowedTopics(TopicRegistry):
                 continue
         return await self._on_thread(load)
 
-    async def _on_thread(self, work: Callable[[], T]) -> T:
+    async def _on_thread[T](self, work: Callable[[], T]) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._opening_threads, work)
 
 

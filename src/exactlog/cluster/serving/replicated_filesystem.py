@@ -11,7 +11,7 @@ share one entry, which needs no rename. A `.partial` file is too large for one e
 import errno
 from collections.abc import Callable, Iterator, Sequence
 from contextvars import ContextVar
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -36,8 +36,6 @@ from exactlog.core.model.errors import InvariantError
 from exactlog.storage.fs.atomic_write import remove_tree
 from exactlog.storage.fs.cached_reads import read_if_cached
 from exactlog.storage.fs.filesystem import Buffer, File, MemoryFile, MemoryFilesystem
-
-T = TypeVar("T")
 
 _DEFERS_SYNCS: Final = ContextVar("defers_syncs", default=False)
 
@@ -98,7 +96,7 @@ class ReplicatedFilesystem:
         if not _DEFERS_SYNCS.get():
             self.refresh(path)
 
-    def run_with_deferred_syncs(self, work: Callable[[], T]) -> T:
+    def run_with_deferred_syncs[T](self, work: Callable[[], T]) -> T:
         """Call `work`, whose syncs then do not wait. The caller must call `sync_all` before it uses the result.
 
         A job syncs for two reasons. One is that a later change must not survive a crash without an earlier one. The
@@ -310,7 +308,7 @@ class ReplicatedFilesystem:
         if not self._is_staged(path) and not _DEFERS_SYNCS.get():
             self.sync_all()
 
-    def open_tree(self, path: str) -> "ReplicatedFilesystem":
+    def open_tree(self, path: str) -> ReplicatedFilesystem:
         del path
         return self
 

@@ -8,15 +8,13 @@ import asyncio
 from collections.abc import Callable
 from concurrent.futures import Executor
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Final
 
 from exactlog.cluster.errors import DeposedError
 from exactlog.cluster.serving.replicated_filesystem import ReplicatedFilesystem
 from exactlog.concurrency.held_tasks import start_task
 from exactlog.storage.fs.background import JobRunner
 from exactlog.storage.runtime import Runtime
-
-T = TypeVar("T")
 
 _LINGER_S: Final = 0.1
 """The longest time that a finished job waits for others to share its entry."""
@@ -36,13 +34,13 @@ class SharedSyncRunner(JobRunner):
         self._next_sync: asyncio.Task[None] | None = None
         """A sync that has not begun, so it covers every job that has finished."""
 
-    def start(self, work: Callable[[], T]) -> asyncio.Future[T]:
+    def start[T](self, work: Callable[[], T]) -> asyncio.Future[T]:
         running = super().start(lambda: self._filesystem.run_with_deferred_syncs(work))
         self._unfinished += 1
         self._is_idle.clear()
         return start_task(self._durable_result(running))
 
-    async def _durable_result(self, running: asyncio.Future[T]) -> T:
+    async def _durable_result[T](self, running: asyncio.Future[T]) -> T:
         try:
             result = await running
         finally:

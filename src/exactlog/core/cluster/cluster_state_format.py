@@ -79,7 +79,7 @@ class ClusterState(Struct, frozen=True, kw_only=True):
     members: tuple[MemberEntry, ...]
     committed: Position | None = None
 
-    def with_committed(self, position: Position | None) -> "ClusterState":
+    def with_committed(self, position: Position | None) -> ClusterState:
         """Raise `committed` to an entry that is known to be committed."""
         if position is None or (self.committed is not None and position <= self.committed):
             return self
@@ -102,7 +102,7 @@ class ClusterState(Struct, frozen=True, kw_only=True):
         """Return the member that owns a directory, or None if it is not registered."""
         return next((member for member in self.members if member.directory_id == directory_id), None)
 
-    def with_member(self, entry: MemberEntry) -> "ClusterState":
+    def with_member(self, entry: MemberEntry) -> ClusterState:
         """Add a member, or replace the one with the same node id."""
         members = [member for member in self.members if member.node_id != entry.node_id]
         return msgspec.structs.replace(self, members=tuple(sorted([*members, entry], key=lambda each: each.node_id)))

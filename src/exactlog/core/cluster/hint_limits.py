@@ -26,7 +26,7 @@ class NeededHints(Struct, frozen=True, kw_only=True):
     copies: tuple[tuple[float, int], ...] = ()
 
     @classmethod
-    def of(cls, progress: Mapping[str, Progress], in_sync: Collection[str]) -> "NeededHints":
+    def of(cls, progress: Mapping[str, Progress], in_sync: Collection[str]) -> NeededHints:
         firsts = [each.first_needed for name, each in progress.items() if name in in_sync]
         copies = [(each.first_needed, each.copy_bytes) for each in progress.values() if each.copy_bytes is not None]
         return cls(in_sync_from=min(firsts, default=math.inf), copies=tuple(copies))

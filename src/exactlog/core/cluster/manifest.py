@@ -5,7 +5,7 @@ after the same entry, and a file that differs from it is damaged.
 """
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import Final, TypeAlias
+from typing import Final
 
 import crc32c
 from msgspec import Struct
@@ -23,7 +23,7 @@ from exactlog.core.cluster.replication_log_format import (
     Write,
 )
 
-ReadAt: TypeAlias = Callable[[int, int], bytes]
+type ReadAt = Callable[[int, int], bytes]
 """Reads a size at a position, like `File.read_at`."""
 
 _COMPARED_PREFIXES: Final = ("topic=", "catalog.db")
@@ -46,7 +46,7 @@ class Checksums(Struct, frozen=True, gc=False):
         """Return the start and the stop of the whole blocks that a read touches."""
         return position // BLOCK_BYTES * BLOCK_BYTES, min(_block_count(position + size) * BLOCK_BYTES, self.size)
 
-    def appended(self, content: bytes) -> "Checksums":
+    def appended(self, content: bytes) -> Checksums:
         """Return the checksums after an append."""
         room, crcs, view = -self.size % BLOCK_BYTES, self.crcs, memoryview(content)
         if room:

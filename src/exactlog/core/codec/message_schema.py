@@ -24,7 +24,6 @@ from typing import (
     Annotated,
     Any,
     ClassVar,
-    TypeAlias,
     Union,
     dataclass_transform,
     get_args,
@@ -83,7 +82,7 @@ class StructureOf(msgspec.Struct, frozen=True):
     structure: type[Structure]
 
 
-WireType: TypeAlias = Fixed | Sized | ArrayOf | StructureOf
+type WireType = Fixed | Sized | ArrayOf | StructureOf
 
 
 class FieldSchema(msgspec.Struct, frozen=True):

@@ -41,7 +41,7 @@ class SettingsMeta(StructMeta):
 
     declared_keys: tuple[ConfigKey, ...]
 
-    def __new__(mcs, name: str, bases: tuple[type, ...], namespace: dict[str, Any], **options: Any) -> "SettingsMeta":  # noqa: ANN401
+    def __new__(mcs, name: str, bases: tuple[type, ...], namespace: dict[str, Any], **options: Any) -> SettingsMeta:  # noqa: ANN401
         declarations = {field: value for field, value in namespace.items() if isinstance(value, _Declaration)}
         defaults = {field: declaration["default"] for field, declaration in declarations.items()}
         struct = super().__new__(mcs, name, bases, namespace | defaults, **options)

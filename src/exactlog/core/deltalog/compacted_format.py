@@ -217,7 +217,7 @@ def _unreadable(path_hint: str, version: int) -> DamageError:
     )
 
 
-def _find_line_ends(read_at: ReadAt) -> "array[int]":
+def _find_line_ends(read_at: ReadAt) -> array[int]:
     """Return the end position of each line, including its newline. The last line may have none."""
     ends = array("Q")
     position = 0

@@ -77,7 +77,7 @@ class CompactedName(msgspec.Struct, frozen=True):
     def version_count(self) -> int:
         return self.last_version - self.first_version + 1
 
-    def contains(self, other: "CompactedName") -> bool:
+    def contains(self, other: CompactedName) -> bool:
         """Return whether this pack contains another one."""
         return other != self and self.first_version <= other.first_version and other.last_version <= self.last_version
 

@@ -176,7 +176,7 @@ class TableState:
         self.trimmed_timestamp = self.expired_timestamp = 0
 
     @classmethod
-    def from_checkpoint(cls, checkpoint: Checkpoint, *, table: str) -> "TableState":
+    def from_checkpoint(cls, checkpoint: Checkpoint, *, table: str) -> TableState:
         """Restore the state from a checkpoint, ready to replay the next commit."""
         state = cls(table=table)
         state.version = checkpoint.version

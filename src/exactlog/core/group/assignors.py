@@ -6,10 +6,10 @@ has one pool. The work grows with members plus partitions, and not with their pr
 
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 from uuid import UUID
 
-Partitions: TypeAlias = Mapping[UUID, frozenset[int]]
+type Partitions = Mapping[UUID, frozenset[int]]
 """Partition indexes by topic id. No set is empty."""
 
 _BALANCING_STEPS_MAX: Final = 100_000  # subscribers of pools visited, after which no further pass begins
@@ -36,7 +36,7 @@ class Pool(NamedTuple):
     topics: list[TopicShape]
 
 
-Assignor: TypeAlias = Callable[[Sequence[Pool], Mapping[str, Partitions]], Mapping[str, Partitions]]
+type Assignor = Callable[[Sequence[Pool], Mapping[str, Partitions]], Mapping[str, Partitions]]
 """Maps the pools and the previous target to the new target. A member without partitions may be omitted."""
 
 
@@ -93,7 +93,7 @@ def assign_uniform(pools: Sequence[Pool], previous: Mapping[str, Partitions]) ->
     return dict(target)
 
 
-_Slot: TypeAlias = tuple[int, int]
+type _Slot = tuple[int, int]
 """A partition index, and the position of its topic in a pool."""
 
 

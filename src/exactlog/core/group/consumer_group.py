@@ -44,7 +44,7 @@ class Subscription(NamedTuple):
     hidden: frozenset[str]
 
     @classmethod
-    def of(cls, member: MemberMetadata) -> "Subscription":
+    def of(cls, member: MemberMetadata) -> Subscription:
         """Return a member's subscription."""
         names, hidden = frozenset(member.subscribed_topic_names), frozenset(member.hidden_topics)
         return cls(names, member.subscribed_topic_regex or "", hidden)

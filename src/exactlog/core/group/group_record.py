@@ -5,7 +5,7 @@ records of share groups, which `share.share_group_format` decodes.
 """
 
 import struct
-from typing import Final, TypeAlias
+from typing import Final
 
 from msgspec import Struct
 
@@ -64,7 +64,7 @@ class GroupMetadataRecord(Struct, frozen=True):
         return None if self.metadata is None else encode_group_metadata(self.metadata)
 
 
-GroupRecord: TypeAlias = OffsetCommitRecord | GroupMetadataRecord | ConsumerGroupRecord | UnknownRecord
+type GroupRecord = OffsetCommitRecord | GroupMetadataRecord | ConsumerGroupRecord | UnknownRecord
 
 
 def decode_record(key: bytes, value: bytes | None) -> GroupRecord:

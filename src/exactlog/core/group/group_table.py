@@ -64,7 +64,7 @@ class GroupTable:
             offsets[topic_partition] = _transactional(newest)
         return [group_id for group_id, _, _ in applied]
 
-    def copy(self) -> "GroupTable":
+    def copy(self) -> GroupTable:
         """Return a copy that can be modified independently."""
         copy = GroupTable()
         copy.pending = self.pending.copy()

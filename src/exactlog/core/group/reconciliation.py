@@ -7,7 +7,7 @@ partition never has two owners.
 
 from collections.abc import Callable, Container, Mapping
 from enum import IntEnum
-from typing import Final, TypeAlias
+from typing import Final
 from uuid import UUID
 
 from msgspec import Struct
@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from exactlog.core.group.assignors import Partitions
 from exactlog.core.group.consumer_group_format import MemberAssignment, MemberTarget, TopicPartitions
 
-Owned: TypeAlias = Mapping[UUID, Mapping[int, int]]
+type Owned = Mapping[UUID, Mapping[int, int]]
 """The member epoch in which each partition was assigned, by topic id and index. No topic is empty."""
 
 JOIN_EPOCH: Final = 0
@@ -47,7 +47,7 @@ class Assignment(Struct, frozen=True):
     revoking: Owned = {}
 
     @classmethod
-    def restored(cls, stored: MemberAssignment) -> "Assignment":
+    def restored(cls, stored: MemberAssignment) -> Assignment:
         """Build an assignment from its record."""
         assigned, revoking = (
             {

@@ -4,7 +4,6 @@ Readers apply the same rules to the same state, so the writer's result matches w
 """
 
 from collections.abc import Sequence
-from typing import TypeAlias
 
 from msgspec import Struct
 
@@ -65,7 +64,7 @@ class Overtaken(Struct, frozen=True):
     taken: int | None
 
 
-AppendOutcome: TypeAlias = Appended | ExpectationFailed | Overtaken
+type AppendOutcome = Appended | ExpectationFailed | Overtaken
 
 
 def append_outcome(record: ActionRecord, before: JournalState | None) -> AppendOutcome:

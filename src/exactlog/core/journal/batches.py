@@ -5,7 +5,6 @@ the record id of a new incarnation, and the highest number of its dropped append
 them in the store.
 """
 
-from typing import TypeAlias
 from uuid import UUID
 
 from msgspec import Struct
@@ -66,4 +65,4 @@ class PurgeBatch(Struct, frozen=True, kw_only=True):
     expect: Expectation = ANY
 
 
-Batch: TypeAlias = AppendBatch | DeleteBatch | PurgeBatch
+type Batch = AppendBatch | DeleteBatch | PurgeBatch

@@ -30,7 +30,7 @@ class ExpireAfter(Struct, frozen=True, order=True):
             raise JournalInputError(f"a time to live of {self.ns} ns is too long", hint="the limit is 292 years")
 
     @classmethod
-    def of_ms(cls, ms: int) -> "ExpireAfter":
+    def of_ms(cls, ms: int) -> ExpireAfter:
         """Create a duration from milliseconds."""
         return cls(ms * _NS_PER_MS)
 

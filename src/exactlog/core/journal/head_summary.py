@@ -15,7 +15,7 @@ makes everything before it irrelevant, so after one the state is known and later
 """
 
 from collections.abc import Iterable, Sequence
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 from uuid import UUID
 
 from msgspec import Struct
@@ -57,7 +57,7 @@ class Run(Struct, frozen=True, kw_only=True):
     is_ahead: bool = False
     starts: UUID | None = None
 
-    def then(self, later: "Run") -> "Run":
+    def then(self, later: Run) -> Run:
         """Return this run followed by a later one."""
         lowest = min(filter(None, (self.lowest_seq_nr, later.lowest_seq_nr)), default=_NONE)
         return Run(
@@ -108,7 +108,7 @@ class Conditional(Struct, frozen=True):
         return None if self.run is None else self.run.apply(state, topic_partition)
 
 
-SummaryStep: TypeAlias = Run | Conditional
+type SummaryStep = Run | Conditional
 
 
 class KnownState(Struct, frozen=True):
@@ -184,7 +184,7 @@ class HeadSummary(Struct, frozen=True, kw_only=True):
             return replace(state, record_id=before.record_id)
         return state
 
-    def since(self, offset: int) -> "HeadSummary | None":
+    def since(self, offset: int) -> HeadSummary | None:
         """Return the part of the summary that applies to a state which includes exactly the actions up to `offset`.
 
         Return None if the caller has to read the log instead: the summary starts too late, or a run spans the offset

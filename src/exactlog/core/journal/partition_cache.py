@@ -14,7 +14,7 @@ reader uses it to fetch only its journal's records, and a writer to check that i
 from array import array
 from collections import OrderedDict
 from collections.abc import Iterable
-from typing import Final, TypeAlias
+from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -53,7 +53,7 @@ class Behind(Struct, frozen=True):
     """The cache has not reached the requested offset yet."""
 
 
-CacheResult: TypeAlias = Ahead | Found | Unknown | Behind
+type CacheResult = Ahead | Found | Unknown | Behind
 
 
 class _Entry:

@@ -94,7 +94,7 @@ class ReadPlan(Struct, frozen=True, kw_only=True):
             case _:
                 return ReadPath.STORE_THEN_LOG
 
-    def resumed(self, offset: int, state: JournalState | None) -> "ReadPlan":
+    def resumed(self, offset: int, state: JournalState | None) -> ReadPlan:
         """Return the plan without the log up to an offset, at which the journal had this state and no wanted event."""
         if self.log is None or not self.log.offsets.start <= offset < self.log.offsets.end:
             return self

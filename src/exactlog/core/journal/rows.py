@@ -4,7 +4,6 @@ The columns are named as in kafka-journal's tables (see `docs/formats/event_jour
 """
 
 from datetime import date
-from typing import TypeAlias
 from uuid import UUID
 
 from msgspec import Struct
@@ -147,4 +146,4 @@ class DropSnapshots(Struct, frozen=True):
     place: LogPosition
 
 
-Step: TypeAlias = WriteRows | DeleteRows | PutHead | DropHead | DropSnapshots
+type Step = WriteRows | DeleteRows | PutHead | DropHead | DropSnapshots

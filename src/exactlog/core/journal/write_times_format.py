@@ -47,7 +47,7 @@ class WriteTimes(Struct, frozen=True, kw_only=True):
         run = self.runs[max(0, bisect_right(self.runs, offset, key=lambda run: run.offset) - 1)]
         return run.at_us + offset - run.offset
 
-    def extended(self, end: int, *, pointer: int, now_us: int) -> "WriteTimes":
+    def extended(self, end: int, *, pointer: int, now_us: int) -> WriteTimes:
         """Assign timestamps from `now_us` on to the offsets before `end`, and drop the runs up to the pointer."""
         if end <= self.end:
             return self

@@ -5,7 +5,7 @@ between two versions. Two records of different partitions have a known order onl
 """
 
 from collections.abc import Callable, Sequence
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from exactlog.core.model.ids import TopicPartition
 
@@ -19,5 +19,5 @@ class CommitSpan(NamedTuple):
 
 UNKNOWN_SPAN: Final = CommitSpan(-(2**63), 2**63 - 1)
 
-SpanLookup: TypeAlias = Callable[[TopicPartition, Sequence[int]], Sequence[CommitSpan]]
+type SpanLookup = Callable[[TopicPartition, Sequence[int]], Sequence[CommitSpan]]
 """Returns the span of each offset of a partition. Ascending offsets are the fastest."""

@@ -20,7 +20,7 @@ responses with session id 0.
 
 from collections.abc import Callable, Iterable, Mapping
 from itertools import count
-from typing import Final, NamedTuple, TypeAlias, TypeVar
+from typing import Final, NamedTuple
 from uuid import UUID
 
 from exactlog.core.model.error_code import ErrorCode
@@ -33,10 +33,8 @@ INITIAL_EPOCH: Final = 0
 """The epoch of a request that asks for a new session."""
 _EPOCH_MAX: Final = 2**31 - 1
 
-PartitionKey: TypeAlias = tuple[str | UUID, int]
+type PartitionKey = tuple[str | UUID, int]
 """A topic, by its name or by its id, and the index of a partition."""
-
-FetchParams = TypeVar("FetchParams")
 
 
 class SentOffsets(NamedTuple):
@@ -69,7 +67,7 @@ class SessionPartition[FetchParams]:
         self.turn = 0
 
 
-Partitions: TypeAlias = dict[PartitionKey, SessionPartition[FetchParams]]
+type Partitions[FetchParams] = dict[PartitionKey, SessionPartition[FetchParams]]
 
 
 def next_epoch(epoch: int) -> int:

@@ -107,7 +107,7 @@ class OffsetIndex:
         )
 
     @classmethod
-    def decode(cls, rows: bytes) -> "OffsetIndex":
+    def decode(cls, rows: bytes) -> OffsetIndex:
         """Decode rows that have no trailer.
 
         Raises:
@@ -167,7 +167,7 @@ class TimeIndex:
         )
 
     @classmethod
-    def decode(cls, rows: bytes) -> "TimeIndex":
+    def decode(cls, rows: bytes) -> TimeIndex:
         """Decode rows that have no trailer.
 
         Raises:
@@ -247,5 +247,5 @@ def _check_whole_rows(rows: bytes, row_size: int) -> None:
         raise DamageError(f"the index has {len(rows)} bytes, which is not a multiple of the row size {row_size}")
 
 
-def _is_rising(numbers: "array[int]") -> bool:
+def _is_rising(numbers: array[int]) -> bool:
     return all(earlier < later for earlier, later in pairwise(numbers))

@@ -26,7 +26,7 @@ class Retention(Struct, frozen=True, kw_only=True):
         """The longest time that one segment should cover."""
         return None if self.ms is None else max(self.ms // 2, _SPAN_MS_LEAST)
 
-    def is_shorter_than(self, other: "Retention") -> bool:
+    def is_shorter_than(self, other: Retention) -> bool:
         """Return whether either limit is below that of `other`."""
         pairs = (self.ms, other.ms), (self.bytes_max, other.bytes_max)
         return any(own is not None and (others is None or own < others) for own, others in pairs)

@@ -3,9 +3,9 @@
 import string
 import unicodedata
 from collections.abc import Callable
-from typing import Final, TypeAlias
+from typing import Final
 
-CharacterTest: TypeAlias = Callable[[str], bool]
+type CharacterTest = Callable[[str], bool]
 
 WORD: Final = frozenset(string.ascii_letters + string.digits + "_")
 _GRAPHIC: Final = string.ascii_letters + string.digits + string.punctuation

@@ -13,7 +13,7 @@ from msgspec import Struct
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.ids import ProducerEpoch, ProducerId
 
-Outcome: TypeAlias = object
+type Outcome = object
 """A state machine's result for one request. Only the request's waiter knows its class."""
 Effect: TypeAlias = object
 """Work that a state machine leaves to its coordinator, such as writing markers."""

@@ -10,7 +10,7 @@ import re
 import sys
 from collections.abc import Callable
 from itertools import pairwise
-from typing import Final, TypeAlias
+from typing import Final
 
 from msgspec import Struct
 
@@ -35,7 +35,7 @@ class InvalidPattern(Struct, frozen=True):
     reason: str
 
 
-_Anchor: TypeAlias = Callable[[str, str], bool]
+type _Anchor = Callable[[str, str], bool]
 """Tests the characters before and after a position. They are empty at the ends of the text."""
 
 
@@ -66,7 +66,7 @@ class LinearPattern:
         self._last = last
 
     @classmethod
-    def compile(cls, pattern: str) -> "LinearPattern | InvalidPattern":
+    def compile(cls, pattern: str) -> LinearPattern | InvalidPattern:
         """Compile a pattern. Return `InvalidPattern` if it is malformed, too long or needs too many states."""
         if len(pattern) > PATTERN_LENGTH_MAX:
             return InvalidPattern(f"it has {len(pattern)} characters, and the limit is {PATTERN_LENGTH_MAX}")

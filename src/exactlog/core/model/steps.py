@@ -5,11 +5,9 @@ long and releases the GIL. It then receives that function's result or exception.
 """
 
 from collections.abc import Callable, Generator
-from typing import Any, TypeAlias, TypeVar
+from typing import Any
 
-T = TypeVar("T")
-
-Steps: TypeAlias = Generator[Callable[[], Any] | None, Any, T]
+type Steps[T] = Generator[Callable[[], Any] | None, Any, T]
 
 
 def run_steps[T](steps: Steps[T]) -> T:

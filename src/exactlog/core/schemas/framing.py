@@ -8,12 +8,12 @@ that many indexes, all zigzag varints, which lead to the message through nested 
 """
 
 from collections.abc import Iterable, Sequence
-from typing import Final, TypeAlias
+from typing import Final
 from uuid import UUID
 
 from exactlog.core.model.errors import DecodeError
 
-SchemaKey: TypeAlias = int | UUID
+type SchemaKey = int | UUID
 
 KEY_ID_HEADER: Final = "__key_schema_id"
 VALUE_ID_HEADER: Final = "__value_schema_id"

@@ -1,7 +1,7 @@
 """The registry's subjects, schemas and settings. Only replaying the records of `_schemas` changes them."""
 
 from collections.abc import Iterator
-from typing import Final, TypeAlias, assert_never
+from typing import Final, assert_never
 from uuid import UUID
 
 from msgspec import Struct
@@ -22,7 +22,7 @@ from exactlog.core.schemas.schemas_format import (
     version_key,
 )
 
-VersionName: TypeAlias = tuple[str, int]
+type VersionName = tuple[str, int]
 
 DEFAULT_LEVEL: Final = "BACKWARD"
 DEFAULT_POLICY: Final = "STRICT"

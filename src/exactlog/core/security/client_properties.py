@@ -105,7 +105,7 @@ class ClientProperties(Mapping[str, str]):
         hidden = ("password", "secret", "pem", "proxy")
         return repr({name: "..." if name.endswith(hidden) else value for name, value in self.items()})
 
-    def without_login(self) -> "ClientProperties":
+    def without_login(self) -> ClientProperties:
         """Return the properties for a connection to the same listener that stops before SASL."""
         kept = {name: value for name, value in self.items() if name not in _SASL}
         return ClientProperties(kept | {"security.protocol": "SSL" if self.has_tls else "PLAINTEXT"})

@@ -1,7 +1,7 @@
 """Encodes and decodes the records of `__transaction_state`."""
 
 import struct
-from typing import Final, TypeAlias
+from typing import Final
 
 from msgspec import Struct
 
@@ -33,7 +33,7 @@ class TransactionRecord(Struct, frozen=True, gc=False):
         return None if self.entry is None else encode_transaction_value(self.entry)
 
 
-AnyTransactionRecord: TypeAlias = TransactionRecord | UnknownRecord
+type AnyTransactionRecord = TransactionRecord | UnknownRecord
 
 
 def decode_record(key: bytes, value: bytes | None) -> AnyTransactionRecord:

@@ -146,7 +146,7 @@ async def _logs(caller: Caller, name: str, partition: int | None) -> list[Partit
 
 
 async def _merge(
-    readers: list["_PartitionReader"], pacer: Pacer, hold: Hold, *, limit: int, bytes_max: int
+    readers: list[_PartitionReader], pacer: Pacer, hold: Hold, *, limit: int, bytes_max: int
 ) -> tuple[list[tuple[int, Found]], bool]:
     """Return the next matches of all partitions, and whether a limit of the search ended it."""
     heap = []

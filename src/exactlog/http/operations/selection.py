@@ -169,13 +169,13 @@ class Cursor(Struct, frozen=True, array_like=True, tag=_CURSOR_VERSION):
             raise ValueError("its columns differ in length")
 
     @classmethod
-    def at(cls, topic: str, selection: Selection, positions: list[ReadPosition], *, has_turned: bool) -> "Cursor":
+    def at(cls, topic: str, selection: Selection, positions: list[ReadPosition], *, has_turned: bool) -> Cursor:
         """Return the cursor for these positions, which are in partition order."""
         offsets, epochs = [each.offset for each in positions], [each.epoch for each in positions]
         compacted, stable = [each.compacted_end for each in positions], [each.stable_end for each in positions]
         return cls(topic, selection, positions[0].topic_id, offsets, epochs, compacted, stable, has_turned)
 
-    def turned(self) -> "Cursor":
+    def turned(self) -> Cursor:
         """Return the cursor that reads from the same point in the opposite order."""
         order = "oldest" if self.selection.order == "newest" else "newest"
         return replace(self, selection=replace(self.selection, order=order), has_turned=True)

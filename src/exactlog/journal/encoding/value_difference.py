@@ -31,7 +31,7 @@ class Difference(NamedTuple):
     def __str__(self) -> str:
         return f"{_shown(self.written)} would be read as {_shown(self.read)}"
 
-    def under(self, step: str) -> "Difference":
+    def under(self, step: str) -> Difference:
         """Return this difference as seen from the enclosing value."""
         return self._replace(path=step + self.path)
 

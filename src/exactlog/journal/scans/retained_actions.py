@@ -58,7 +58,7 @@ class RetainedJournal:
         self._records = [each for each in records if each.offset >= self.live_from]
 
     @classmethod
-    async def load(cls, parts: Parts, record: ActionRecord) -> "RetainedJournal":
+    async def load(cls, parts: Parts, record: ActionRecord) -> RetainedJournal:
         """Load the journal of an action. This reads the whole partition, unless the journal does not exist."""
         view, records = await parts.views.load(record.key), []
         if view.state is not None:

@@ -99,7 +99,7 @@ class CassandraTables:
         self._statements = statements
 
     @classmethod
-    async def prepare(cls, session: CassandraSession) -> "CassandraTables":
+    async def prepare(cls, session: CassandraSession) -> CassandraTables:
         """Prepare every statement. Raises `Retriable` if no node responds."""
         keyspace = session.location.keyspace
         texts = {name: cql.format(keyspace=keyspace, **_PARTS) for name, cql in STATEMENTS.items()}

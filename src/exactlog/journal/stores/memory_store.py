@@ -3,7 +3,7 @@
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from datetime import date
 from functools import partial
-from typing import Self, TypeAlias
+from typing import Self
 from uuid import UUID, uuid4
 
 from msgspec.structs import replace
@@ -34,9 +34,9 @@ from exactlog.journal.stores.event_journal_store_format import is_setting_of
 from exactlog.journal.stores.sorted_rows import SortedRows
 from exactlog.journal.stores.write_path import PartitionTier, TopicTier, after_pointer, check_segment_size
 
-_Segments: TypeAlias = dict[int, SortedRows]
+type _Segments = dict[int, SortedRows]
 """One journal's rows, by segment."""
-_Snapshots: TypeAlias = dict[tuple[int, UUID | None], SnapshotRow]
+type _Snapshots = dict[tuple[int, UUID | None], SnapshotRow]
 
 
 class MemoryJournalStore:
@@ -143,7 +143,7 @@ class MemoryJournalStore:
         elif pointer.offset < offset:
             self._pointers[topic_partition] = replace(pointer, offset=offset, updated_ms=now_ms)
 
-    def key_journal(self, key: JournalKey, context_at: Callable[[int], PlanContext]) -> "_MemoryKeyJournal":
+    def key_journal(self, key: JournalKey, context_at: Callable[[int], PlanContext]) -> _MemoryKeyJournal:
         """See `WrittenTables.key_journal`."""
         return _MemoryKeyJournal(self, key, context_at)
 

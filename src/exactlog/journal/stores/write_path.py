@@ -37,11 +37,11 @@ class WrittenTables(Protocol):
 class TopicTier:
     """A store's `TopicJournal`. `open_partition` creates the writer for one partition."""
 
-    def __init__(self, topic: str, open_partition: Callable[[TopicPartition], "PartitionTier"]) -> None:
+    def __init__(self, topic: str, open_partition: Callable[[TopicPartition], PartitionTier]) -> None:
         self._topic = topic
         self._open_partition = open_partition
 
-    def partition(self, partition: int) -> "PartitionTier":
+    def partition(self, partition: int) -> PartitionTier:
         """See `TopicJournal.partition`."""
         return self._open_partition(TopicPartition(self._topic, partition))
 

@@ -54,7 +54,7 @@ class ExportedUpTo(Struct, frozen=True):
     stable_end: int = 0
 
     @classmethod
-    def of(cls, position: ReadPosition, version: int | None = None) -> "ExportedUpTo":
+    def of(cls, position: ReadPosition, version: int | None = None) -> ExportedUpTo:
         """Return the progress at a position."""
         return cls(position.offset, version, position.epoch, position.compacted_end, position.stable_end)
 
@@ -63,7 +63,7 @@ class ExportedUpTo(Struct, frozen=True):
         """The position, without a topic id because progress is stored by topic id."""
         return ReadPosition(self.offset, None, self.epoch, self.compacted_end, self.stable_end)
 
-    def after(self, previous: "ExportedUpTo | None") -> "ExportedUpTo":
+    def after(self, previous: ExportedUpTo | None) -> ExportedUpTo:
         """Return the progress to store in place of `previous`, whose version remains if this one has none."""
         return self if previous is None or self.version is not None else replace(self, version=previous.version)
 

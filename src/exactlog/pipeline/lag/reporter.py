@@ -52,7 +52,7 @@ class LagGroup(Struct, frozen=True):
     group_id: str
 
     @classmethod
-    def named(cls, name: object, bootstrap: str | Connection) -> "LagGroup":
+    def named(cls, name: object, bootstrap: str | Connection) -> LagGroup:
         """Convert the arguments `lag_group` and `bootstrap`. Raises `InvalidOptionError`."""
         if not isinstance(name, str) or not _NAME.fullmatch(name):
             raise InvalidOptionError(

@@ -8,7 +8,7 @@ import json
 import re
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import Final, TypeAlias
+from typing import Final
 
 import numpy as np
 import pyarrow as pa
@@ -18,7 +18,7 @@ import pyarrow.parquet as pq
 from exactlog.core.text.decoding import InputError
 from exactlog.pipeline.typed.text_columns import kept
 
-Conversion: TypeAlias = Callable[[pa.Array], pa.Array]
+type Conversion = Callable[[pa.Array], pa.Array]
 
 _READ_BY_ARROW: Final = frozenset(
     ("None", "Null", "String", "Int", "Decimal", "Float16", "Date", "Time", "Timestamp", "Geometry", "Geography")

@@ -20,7 +20,7 @@ class TimeField(Struct, frozen=True):
     name: str
     value_format: ValueFormat
 
-    def with_proven(self, proven: ValueFormat) -> "TimeField":
+    def with_proven(self, proven: ValueFormat) -> TimeField:
         """Add the notation of dates and times that a file has proved, unless the user has stated one."""
         stated = self.value_format
         dates, times = stated.date_format or proven.date_format, stated.timestamp_format or proven.timestamp_format

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Context, Decimal, Inexact, InvalidOperation
-from typing import Final, TypeAlias
+from typing import Final
 from zoneinfo import ZoneInfo
 
 import numpy as np
@@ -24,7 +24,7 @@ from exactlog.pipeline.typed.json_objects import Json, Number, is_exact_double
 from exactlog.pipeline.typed.value_conventions import EPOCH_UNITS, ValueFormat, strptime_format
 from exactlog.pipeline.typed.value_schema import ValueSchemaError
 
-Converter: TypeAlias = Callable[[Json], object]
+type Converter = Callable[[Json], object]
 
 MISFITS: Final = (ValueError, ArithmeticError, RecursionError)
 """The errors that a converter raises for a value that does not fit its type."""
@@ -279,13 +279,13 @@ def _text(value: Json) -> str:
     return value
 
 
-def _object(value: Json) -> "dict[str, Json]":
+def _object(value: Json) -> dict[str, Json]:
     if type(value) is not dict:
         raise ValueError(value)
     return value
 
 
-def _array(value: Json) -> "list[Json]":
+def _array(value: Json) -> list[Json]:
     if type(value) is not list:
         raise ValueError(value)
     return value

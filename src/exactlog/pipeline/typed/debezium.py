@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from datetime import timedelta
 from decimal import Decimal
 from functools import lru_cache, partial
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 import msgspec
@@ -22,7 +22,7 @@ from exactlog.pipeline.typed.cells import EPOCH
 from exactlog.pipeline.typed.shapes import DECIMAL_DIGITS_MAX
 from exactlog.type_preparation import prepared
 
-_Convert: TypeAlias = Callable[[Any], object]
+type _Convert = Callable[[Any], object]
 
 _PLACEHOLDER: Final = "__debezium_unavailable_value"
 _PLACEHOLDER_BYTES: Final = _PLACEHOLDER.encode()

@@ -10,7 +10,7 @@ import json
 import re
 from collections.abc import Callable, Iterator, Sequence
 from decimal import Decimal, InvalidOperation
-from typing import Final, Literal, TypeAlias
+from typing import Final, Literal
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -47,7 +47,7 @@ class Number(str):
         return self.removeprefix("-").isdigit()
 
 
-Json: TypeAlias = "dict[str, Json] | list[Json] | str | bool | None"
+type Json = dict[str, Json] | list[Json] | str | bool | None
 
 _DECODER: Final = json.JSONDecoder(parse_float=Number, parse_int=Number, parse_constant=Number)
 
@@ -162,7 +162,7 @@ def by_halves[Result](
     yield from by_halves(objects[middle:], attempt)
 
 
-def load_object(value: bytes) -> "dict[str, Json] | None":
+def load_object(value: bytes) -> dict[str, Json] | None:
     """Parse one value in Python. Return None unless it is a JSON object."""
     try:
         found = _DECODER.decode(value.decode())

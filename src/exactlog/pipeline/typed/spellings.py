@@ -4,11 +4,11 @@ Spark and the table formats ignore the case of names, so `total` and `Total` can
 not join them either, because some feeds use `t` and `T` for different things. Only the user knows which is meant.
 """
 
-from typing import Final, TypeAlias
+from typing import Final
 
 from exactlog.pipeline.typed.value_schema import ValueSchemaError
 
-FieldPath: TypeAlias = tuple[str | None, ...]
+type FieldPath = tuple[str | None, ...]
 """The names that lead from a value to one of its fields. None stands for each item of an array or a map."""
 
 _GUIDE: Final = "To continue an existing table, see 'Names in another case' in docs/reference/typed-values.md."

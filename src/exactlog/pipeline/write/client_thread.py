@@ -3,14 +3,12 @@
 from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import Future
 from types import TracebackType
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from exactlog.client.ports import Client, ClientSettings
 from exactlog.concurrency.blocking_loop import BlockingLoop
 from exactlog.core.model.errors import InvariantError
 from exactlog.pipeline.connection import Connection
-
-Result = TypeVar("Result")
 
 
 class ClientThread:
@@ -39,11 +37,11 @@ class ClientThread:
         finally:
             loop.close()
 
-    def submit(self, work: Coroutine[Any, Any, Result]) -> Future[Result]:
+    def submit[Result](self, work: Coroutine[Any, Any, Result]) -> Future[Result]:
         """Start a coroutine without waiting for it. Coroutines start in submission order."""
         return self._running().submit(work)
 
-    def run(self, work: Callable[[Client], Awaitable[Result]]) -> Result:
+    def run[Result](self, work: Callable[[Client], Awaitable[Result]]) -> Result:
         """Run `work` with the client and wait for its result."""
 
         async def awaited() -> Result:

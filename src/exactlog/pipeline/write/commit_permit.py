@@ -16,7 +16,7 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Final, Literal, Self, TypeAlias
+from typing import Final, Literal, Self
 
 from msgspec import Struct
 
@@ -26,7 +26,7 @@ from exactlog.pipeline.errors import SparkFailedError
 PERMIT_OPTION: Final = "exactlog.permit"
 """The write option that holds the folder. Only `spark/interrupted_writes.py` sets it."""
 
-Outcome: TypeAlias = Literal["committed", "failed", "unknown"]
+type Outcome = Literal["committed", "failed", "unknown"]
 _OUTCOMES: Final[tuple[Outcome, ...]] = ("committed", "failed", "unknown")
 _POLL_S: Final = 0.05
 

@@ -6,13 +6,13 @@ the field. The rewritten schema has only full names, and keeps defaults, documen
 
 import re
 from decimal import Decimal
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from exactlog.core.schemas.rejections import RejectedError, invalid_schema
 from exactlog.core.schemas.state import Source
 from exactlog.schemas.checks import json_text
 
-AvroType: TypeAlias = Any
+type AvroType = Any
 """A primitive's name, a named type's full name, a list for a union, or a dictionary."""
 
 PRIMITIVES: Final = frozenset({"null", "boolean", "int", "long", "float", "double", "bytes", "string"})

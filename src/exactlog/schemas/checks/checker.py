@@ -10,7 +10,7 @@ import subprocess
 import sys
 import threading
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -20,8 +20,6 @@ from exactlog.core.schemas.rejections import Code, RejectedError, too_large
 from exactlog.core.schemas.state import Source
 from exactlog.schemas.checks import jobs
 from exactlog.type_preparation import prepared
-
-Result = TypeVar("Result", jobs.Parsed, jobs.Compared, jobs.Described)
 
 _RESULTS: Final = msgspec.msgpack.Decoder(prepared(jobs.Result))
 
@@ -61,7 +59,7 @@ class SchemaChecker:
         with self._lock:
             self._reap()
 
-    def _run(self, job: jobs.Job, kind: type[Result]) -> Result:
+    def _run[Result: (jobs.Parsed, jobs.Compared, jobs.Described)](self, job: jobs.Job, kind: type[Result]) -> Result:
         with self._lock:
             content = self._exchange(job)
             if content is None:

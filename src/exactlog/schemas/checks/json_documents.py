@@ -45,14 +45,14 @@ class Node(NamedTuple):
     resolver: Any
     dialect: Any
 
-    def inner(self, content: object) -> "Node":
+    def inner(self, content: object) -> Node:
         """Return the node of a direct subschema."""
         if not isinstance(content, dict):
             return Node(content, self.resolver, self.dialect)
         dialect = _dialect_of(content, self.dialect)
         return Node(content, self.resolver.in_subresource(_resource(content, dialect)), dialect)
 
-    def target(self) -> "Node":
+    def target(self) -> Node:
         """Return the node that this one's `$ref` names, or raise `RejectedError`."""
         try:
             found = self.resolver.lookup(self.content["$ref"])
@@ -65,7 +65,7 @@ class Node(NamedTuple):
             raise invalid_schema(f"the $ref {self.content['$ref']} does not point to a schema")
         return Node(found.contents, found.resolver, _dialect_of(found.resolver.lookup("#").contents, self.dialect))
 
-    def subschemas(self, keyword: str) -> Iterator["Node"]:
+    def subschemas(self, keyword: str) -> Iterator[Node]:
         """Yield the schemas in a keyword's value, in an order that does not depend on the order of an object's keys."""
         value = self.content[keyword]
         if keyword in _MAPS and isinstance(value, dict):

@@ -72,7 +72,7 @@ class ProtobufFile:
         except (TypeError, message.DecodeError, RecursionError) as error:
             raise UnsupportedSchemaError(f"the Protobuf schema is not valid: {error}") from error
 
-    def writer(self, indexes: Sequence[int]) -> "ProtobufWriter":
+    def writer(self, indexes: Sequence[int]) -> ProtobufWriter:
         """Return the message that the indexes lead to. Raises `DecodeError`."""
         names, messages = [self._proto.package], self._proto.message_type
         for index in indexes:
@@ -123,7 +123,7 @@ class ProtobufWriter:
         return self._tolerant.decode(payload)
 
     @cached_property
-    def _tolerant(self) -> "ProtobufWriter":
+    def _tolerant(self) -> ProtobufWriter:
         return ProtobufWriter(self.descriptor, is_tolerant=True)
 
     def _guarded(self, value_type: ValueType, read: _Read) -> tuple[ValueType, _Read]:

@@ -5,11 +5,11 @@ of several types is a record with one field for each branch, of which a value ha
 """
 
 from dataclasses import dataclass, field
-from typing import Final, Literal, NamedTuple, TypeAlias
+from typing import Final, Literal, NamedTuple
 
 from exactlog.core.model.errors import ExactlogError
 
-Kind: TypeAlias = Literal[
+type Kind = Literal[
     "boolean",
     "int",
     "long",
@@ -117,7 +117,7 @@ class Record:
         return next(named, None) or next(renamed, None)
 
 
-ValueType: TypeAlias = Scalar | ListOf | MapOf | Record
+type ValueType = Scalar | ListOf | MapOf | Record
 
 JSON: Final = Scalar("json")
 STRING: Final = Scalar("string")

@@ -35,7 +35,7 @@ class Startup(Struct, frozen=True):
     time_s: int
     stamp: str
 
-    def follows(self, previous: "Startup") -> bool:
+    def follows(self, previous: Startup) -> bool:
         """Return whether no other startup can have come between `previous` and this one, as far as that is visible."""
         return self.stamp == previous.stamp and 0 <= self.time_s - previous.time_s < _RECENT_S
 

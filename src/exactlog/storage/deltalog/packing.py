@@ -51,7 +51,7 @@ class PackingProgress(Struct, frozen=True):
     pack_versions: int = PACK_VERSIONS
 
     @classmethod
-    def of(cls, delta_log: DeltaLogFiles, *, pack_versions: int = PACK_VERSIONS) -> "PackingProgress":
+    def of(cls, delta_log: DeltaLogFiles, *, pack_versions: int = PACK_VERSIONS) -> PackingProgress:
         """Derive the progress from a listing. A range whose packing was interrupted comes next."""
         newest_version, runs = delta_log.newest_version, delta_log.versions.runs
         # After a power cut, the newest version may have only a checkpoint. The next version then starts a new run.
@@ -83,7 +83,7 @@ class PackingProgress(Struct, frozen=True):
             pack_versions=self.pack_versions,
         )
 
-    def after(self, plan: PackPlan) -> "PackingProgress":
+    def after(self, plan: PackPlan) -> PackingProgress:
         """Return the progress after a range has been packed."""
         return PackingProgress(DeltaVersion(plan.last_version + 1), self.oldest_version, self.pack_versions)
 

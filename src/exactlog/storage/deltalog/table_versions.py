@@ -8,7 +8,6 @@ from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cache, partial
 from operator import itemgetter
-from typing import TypeVar
 
 from msgspec import Struct
 
@@ -27,8 +26,6 @@ from exactlog.core.log.commit_spans import UNKNOWN_SPAN, CommitSpan
 from exactlog.core.model.errors import DamageError, VersionExpiredError, VersionUnknownError
 from exactlog.core.model.ids import DeltaVersion, Offset, TimestampMs
 from exactlog.storage.deltalog.files import DeltaLogFiles
-
-T = TypeVar("T")
 
 
 class VersionBounds(Struct, frozen=True, gc=False):
@@ -218,7 +215,7 @@ class TableVersions:
         after_ms = next((each for each in times if each < until_ms), UNKNOWN_SPAN.after_ms)
         return version, CommitSpan(after_ms, until_ms)
 
-    def _search(self, search: Callable[[], T]) -> T:
+    def _search[T](self, search: Callable[[], T]) -> T:
         while True:
             try:
                 return search()

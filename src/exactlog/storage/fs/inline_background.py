@@ -2,14 +2,11 @@
 
 import logging
 from collections.abc import Callable
-from typing import TypeVar
 
 from exactlog.storage.fs.atomic_write import SyncFailedError
 from exactlog.storage.fs.interrupts import raise_if_interrupt
 
 _logger = logging.getLogger(__name__)
-
-T = TypeVar("T")
 
 
 class InlineBackground:
@@ -22,10 +19,10 @@ class InlineBackground:
     def __init__(self, *, on_sync_failed: Callable[[str], None]) -> None:
         self._on_sync_failed = on_sync_failed
 
-    def lane(self) -> "InlineBackground":
+    def lane(self) -> InlineBackground:
         return self
 
-    def submit(self, work: Callable[[], T], then: Callable[[T | None], None]) -> None:
+    def submit[T](self, work: Callable[[], T], then: Callable[[T | None], None]) -> None:
         """Run `work`, then call `then` with its result, or with None if it failed."""
         try:
             result = work()

@@ -61,7 +61,7 @@ class OverlayFile:
         pages: Pages,
         *,
         size_below: int,
-        on_change: "Callable[[OverlayFile], None]",
+        on_change: Callable[[OverlayFile], None],
     ) -> None:
         self._below = below
         self._path = path

@@ -16,7 +16,7 @@ from asyncio.tasks import sleep
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from functools import partial
 from operator import attrgetter
-from typing import Final, TypeVar
+from typing import Final
 
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.metrics import Registry
@@ -42,7 +42,6 @@ from exactlog.storage.settings import FlushMode
 
 _logger = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 DEFERRED_WRITE_DELAY_MS = 10
 """The longest time that a deferred write waits to share a round before it gets its own."""
@@ -265,7 +264,7 @@ class CommitScheduler:
         while not self._writer.is_stopped and (self._state is not _IDLE or self._dirty or self._gatherers):
             await sleep(_FLUSH_POLL_S)
 
-    async def between_rounds(self, work: Callable[[], T]) -> T:
+    async def between_rounds[T](self, work: Callable[[], T]) -> T:
         """Run a function on the I/O thread, between two writes. Return its result or raise its exception.
 
         Raises:

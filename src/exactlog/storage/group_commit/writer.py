@@ -5,7 +5,7 @@ import logging
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from time import perf_counter
-from typing import Final, TypeVar
+from typing import Final
 
 from exactlog.storage.engines.port import DurabilityEngine, PartitionWrite, SyncFailed, WriteOutcome
 from exactlog.storage.group_commit.io_thread import IoThread
@@ -15,7 +15,6 @@ from exactlog.storage.runtime import Runtime
 
 _logger = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 QUICK_WRITE_S_MAX = 0.002
 """The longest average write that may block the event loop. A switch to the I/O thread and back takes about 0.1 ms."""
@@ -98,7 +97,7 @@ class RoundWriter:
         self._metrics.observe_syncs(self._engine.take_sync_seconds())
         return True
 
-    async def run(self, work: Callable[[], T]) -> T:
+    async def run[T](self, work: Callable[[], T]) -> T:
         """Run a function on the I/O thread, and return its result or raise its exception."""
         done: Future[T] = Future()
 

@@ -8,7 +8,7 @@ commit journal in memory.
 import time
 from collections.abc import Callable, Collection, Iterator
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -32,8 +32,6 @@ from exactlog.storage.fs.partition_links import resolve_log_path
 from exactlog.storage.offline.time_travel import explaining_time, find_cutoff, open_among
 from exactlog.storage.offline.unpublished_tail import Acknowledged, with_tail, written_end
 
-T = TypeVar("T")
-
 _POLL_INTERVAL_S: Final = 0.01
 
 
@@ -56,7 +54,7 @@ class TableView(Struct, frozen=True):
         """See `TableReader.read_stored`."""
         return self._read(self.table.read_stored, from_offset, to_offset, include_control=include_control)
 
-    def _read(self, read: Callable[..., T], from_offset: int, to_offset: int | None, *, include_control: bool) -> T:
+    def _read[T](self, read: Callable[..., T], from_offset: int, to_offset: int | None, *, include_control: bool) -> T:
         with explaining_time(self.table, self.time_ms):
             return read(
                 from_offset,

@@ -17,7 +17,6 @@ What happens to bytes after the last version depends on how they were written:
 import logging
 from collections.abc import Mapping, Sequence
 from types import MappingProxyType
-from typing import TypeAlias
 
 import crc32c
 import msgspec
@@ -269,7 +268,7 @@ class _Recovery:
             path = self._history.path_of(commit.version)
             raise self._history.version_error(commit.version, f"{path}: {mismatch}", hint=RESTORE_COMMIT)
 
-    def _check_bytes(self, commit: DeltaCommit) -> "_Added":
+    def _check_bytes(self, commit: DeltaCommit) -> _Added:
         """Return the data that a version adds, after checking it against the commit.
 
         Raises:
@@ -292,7 +291,7 @@ class _Recovery:
             segments[-1].on_appended((batch.header,), batch.position)
         return _Added((), segments)
 
-    def _apply_version(self, decoded: DecodedCommit, added: "_Added") -> None:
+    def _apply_version(self, decoded: DecodedCommit, added: _Added) -> None:
         """Apply a version whose bytes have been checked."""
         commit = decoded.commit
         try:
@@ -502,7 +501,7 @@ class _Recovery:
                 segment.aborted.append(aborted)
 
 
-NewVersions: TypeAlias = Sequence[tuple[DecodedCommit, _Added]]
+type NewVersions = Sequence[tuple[DecodedCommit, _Added]]
 
 
 class PublishedLog(_Recovery):

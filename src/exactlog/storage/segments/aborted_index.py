@@ -60,7 +60,7 @@ class AbortedIndex:
         self._file_end: Offset | None = None  # the offset of the last marker in the file, if known
         self._taken = TakenRows()  # a new object, so that writes still in flight are ignored
 
-    def snapshot(self) -> "AbortedIndex":
+    def snapshot(self) -> AbortedIndex:
         """Return a copy that another thread can search. The rows in the file never change."""
         frozen = copy(self)
         frozen._memory = self._memory.copy()  # noqa: SLF001  the same class

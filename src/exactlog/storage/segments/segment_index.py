@@ -258,7 +258,7 @@ class SegmentIndex:
         self.attach(rows=rows, time_rows=time_rows)
         self._last = last
 
-    def _last_rows(self) -> "_LastRows":
+    def _last_rows(self) -> _LastRows:
         """Return the values of the last rows, reading the files if they are not cached."""
         if self._last is None:
             row, time_row = self.last_stored_rows()

@@ -50,7 +50,7 @@ class AbortedRows(Struct, frozen=True):
     count: int
     crc: int
 
-    def followed_by(self, aborted: AbortedTransaction) -> "AbortedRows":
+    def followed_by(self, aborted: AbortedTransaction) -> AbortedRows:
         """Return the count and CRC after one more row."""
         return AbortedRows(self.count + 1, crc32c.crc32c(encode_aborted_transaction(aborted), self.crc))
 

@@ -23,7 +23,7 @@ SECTOR_BYTES = 512
 class FailingFile:
     """An open file of a `FailingFilesystem`."""
 
-    def __init__(self, path: str, inode: FileInode, filesystem: "FailingFilesystem", *, read_only: bool) -> None:
+    def __init__(self, path: str, inode: FileInode, filesystem: FailingFilesystem, *, read_only: bool) -> None:
         self._path = path
         self._inode = inode
         self._filesystem = filesystem
@@ -74,7 +74,7 @@ class FailingFile:
 class FailingFileTree:
     """A directory tree of a `FailingFilesystem`."""
 
-    def __init__(self, path: str, filesystem: "FailingFilesystem") -> None:
+    def __init__(self, path: str, filesystem: FailingFilesystem) -> None:
         self._path = path
         self._filesystem = filesystem
 
@@ -264,7 +264,7 @@ class FailingFilesystem(FaultInjector):
         with self.carried_out("sync_directory", path, when_refused=lambda: self._directory(path).fail_sync()):
             self._directory(path).sync()
 
-    def open_tree(self, path: str) -> "FailingFileTree":
+    def open_tree(self, path: str) -> FailingFileTree:
         self._directory(path)
         return FailingFileTree(path, self)
 

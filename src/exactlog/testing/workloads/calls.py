@@ -1,6 +1,6 @@
 """The calls that a workload makes, and the interface that a real broker or a model implements to serve them."""
 
-from typing import Protocol, TypeAlias
+from typing import Protocol
 
 import msgspec
 
@@ -87,7 +87,7 @@ class FindEnd(msgspec.Struct, frozen=True):
     is_committed: bool
 
 
-Call: TypeAlias = (
+type Call = (
     InitProducer
     | AddPartitions
     | AddOffsets

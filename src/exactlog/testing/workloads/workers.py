@@ -8,7 +8,7 @@ on scheduling.
 from collections.abc import Generator, Sequence
 from enum import Enum
 from random import Random
-from typing import Final, TypeAlias, TypeVar
+from typing import Final
 
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.testing.history import Recorder
@@ -69,8 +69,7 @@ PAUSE: Final = Pause.PAUSE
 ATTEMPTS_MAX: Final = 300
 """The maximum number of attempts for one call."""
 
-Result = TypeVar("Result")
-Steps: TypeAlias = Generator[Call | Pause, Response | None, Result]
+type Steps[Result] = Generator[Call | Pause, Response | None, Result]
 
 _RETRIABLE: Final = frozenset(
     {

@@ -5,7 +5,7 @@ record. The record that the same decision writes then restates the rest of it.
 """
 
 from collections.abc import Callable, Hashable, Mapping
-from typing import Final, TypeVar
+from typing import Final
 from uuid import UUID
 
 from msgspec import Struct
@@ -34,8 +34,6 @@ from exactlog.core.model.decisions import CancelTimer, Decision, PendingResponse
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError
 from exactlog.core.model.limits import SHARE_GROUPS_MAX, SHARE_PARTITIONS_MAX
-
-Result = TypeVar("Result")
 
 SHARE: Final = "share"
 
@@ -165,7 +163,7 @@ class ShareMachine(ShareState):
                 draft.write_window(share_partition, *window.take_records(runs, may_separate=False))
         return draft.decision()
 
-    def change_window(
+    def change_window[Result](
         self,
         share_partition: SharePartition,
         change: Callable[[ShareWindow], Result],

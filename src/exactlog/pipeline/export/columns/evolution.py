@@ -171,8 +171,8 @@ def extended(stored: DataType | None, wanted: DataType, *, can_widen: bool) -> D
 
 
 def convert_rows(
-    rows: "pa.Table | pa.RecordBatch", schema: pa.Schema, *, has_binary_floats: bool = False
-) -> "pa.Table | pa.RecordBatch":
+    rows: pa.Table | pa.RecordBatch, schema: pa.Schema, *, has_binary_floats: bool = False
+) -> pa.Table | pa.RecordBatch:
     """Convert stored rows to a wider schema. Fields are matched by name, and a missing one is NULL.
 
     Args:

@@ -48,7 +48,7 @@ class IcebergProgress(Struct, frozen=True):
     def is_upsert(self) -> bool:
         return self.v == _UPSERT_VERSION
 
-    def merged(self, marks: int, hash_change: int) -> "IcebergProgress":
+    def merged(self, marks: int, hash_change: int) -> IcebergProgress:
         checksum = (self.checksum + hash_change) % MODULUS
         return msgspec.structs.replace(self, v=_UPSERT_VERSION, last_row=None, marks=marks, checksum=checksum)
 
@@ -57,7 +57,7 @@ class IcebergProgress(Struct, frozen=True):
 
     def advanced(
         self, reached: Mapping[tuple[str, int], ExportedUpTo], last_row: tuple[str, int, int] | None
-    ) -> "IcebergProgress":
+    ) -> IcebergProgress:
         moved = {f"{key[0]}/{key[1]}": upto.after(self.exported(*key)) for key, upto in reached.items()}
         return msgspec.structs.replace(self, partitions=self.partitions | moved, last_row=last_row or self.last_row)
 

@@ -55,7 +55,7 @@ class EventDecoder:
             numbers[np.asarray(is_own, np.bool_)] = np.array([0, *self._numbers[name]])[started]
         return numbers
 
-    def _decoder(self, number: int, columns: ExportColumns) -> "_VersionDecoder":
+    def _decoder(self, number: int, columns: ExportColumns) -> _VersionDecoder:
         if number not in self._decoders:
             topic, declaration = self._versions[number]
             self._decoders[number] = _VersionDecoder(columns, declaration, self._fills.get(topic, {}))

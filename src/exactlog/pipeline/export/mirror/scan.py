@@ -5,7 +5,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import lru_cache, partial
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 import pyarrow as pa
@@ -65,8 +65,8 @@ class EventRun(Struct, frozen=True):
         return self.source_ms, self.start.time_ms, self.start.offset
 
 
-_Decode: TypeAlias = Callable[[], Any]
-Runs: TypeAlias = dict[TopicPartition, list[EventRun]]
+type _Decode = Callable[[], Any]
+type Runs = dict[TopicPartition, list[EventRun]]
 
 
 class _Envelope(Struct):

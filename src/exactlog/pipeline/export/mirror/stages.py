@@ -11,7 +11,7 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cache, partial
 from itertools import groupby
-from typing import Final, TypeAlias
+from typing import Final
 
 from exactlog.core.log.commit_spans import UNKNOWN_SPAN
 from exactlog.core.model.ids import TopicPartition
@@ -23,7 +23,7 @@ from exactlog.pipeline.read.source import Extent, Slice
 
 _ALL_TIMES_MS: Final = range(2**44)  # up to the year 2527
 
-_StartsSince: TypeAlias = Callable[[Mapping[TopicPartition, Extent], int], Mapping[TopicPartition, int]]
+type _StartsSince = Callable[[Mapping[TopicPartition, Extent], int], Mapping[TopicPartition, int]]
 """Returns the offset at which each partition reaches a time."""
 
 

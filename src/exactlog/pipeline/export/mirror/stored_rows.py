@@ -3,7 +3,7 @@
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Final, TypeAlias
+from typing import Final
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -20,7 +20,7 @@ from exactlog.pipeline.typed.value_schema import CORRUPT
 _POSITION: Final = ("topic", "partition", "offset", "timestamp", "timestamp_type")
 _DELIVERY_MS_MAX: Final = 300_000
 """With the broker's timestamps, a snapshot's rows in other partitions may be this much older than its first row."""
-_Select: TypeAlias = Callable[[pa.Table, ExportColumns], pa.Array]
+type _Select = Callable[[pa.Table, ExportColumns], pa.Array]
 
 
 def retype_rows(rows: pa.Table, columns: ExportColumns, *, old: pa.Schema) -> pa.Table:

@@ -70,7 +70,7 @@ def run_export(
 
 
 def run_passes(
-    current_jobs: Callable[[], Iterable["TableJob"]], settings: ExportSettings, is_stopping: Callable[[], bool]
+    current_jobs: Callable[[], Iterable[TableJob]], settings: ExportSettings, is_stopping: Callable[[], bool]
 ) -> bool:
     """Give each job a pass, and repeat that if the run follows the log. Return whether a stop request ended it."""
     tallies: dict[str, Tally] = {}

@@ -1,6 +1,6 @@
 """Checks that a transform works row by row, so that its result does not depend on how records fall into commits."""
 
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from pyspark.sql import DataFrame
 
@@ -10,7 +10,7 @@ from exactlog.pipeline.export.settings import STREAMING_HINT
 RECORDS_ALIAS: Final = "exactlog_records"
 """The alias by which the records are found in a plan."""
 
-_Java: TypeAlias = Any
+type _Java = Any
 
 _ROW_WISE: Final = frozenset(
     {

@@ -3,7 +3,7 @@
 from collections import Counter
 from collections.abc import Callable, Generator, Iterable, Sequence
 from contextlib import closing
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -20,7 +20,7 @@ from exactlog.pipeline.worker_warnings import warn_from_worker
 if TYPE_CHECKING:
     import pyarrow as pa
 
-Reader: TypeAlias = Callable[["Iterable[pa.RecordBatch]"], "Generator[pa.RecordBatch]"]
+type Reader = Callable[[Iterable[pa.RecordBatch]], Generator[pa.RecordBatch]]
 """Turns the input of a task into rows of the log. Close the result, because it may hold a connection to the broker."""
 
 _AFTER_MISFIT: Final = (

@@ -21,7 +21,7 @@ _MULTIPLIER: Final = 0x9E3779B97F4A7C15
 _THREADS: Final = 8
 
 
-def hash_of_offsets(offsets: "pa.Array | pa.ChunkedArray") -> int:
+def hash_of_offsets(offsets: pa.Array | pa.ChunkedArray) -> int:
     """Return what rows with these offsets add to the checksum of an upsert table."""
     products = (offsets.fill_null(0).to_numpy().astype(np.uint64) + np.uint64(1)) * np.uint64(_MULTIPLIER)
     return int((products ^ (products >> np.uint64(32))).sum())

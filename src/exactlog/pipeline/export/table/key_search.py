@@ -65,14 +65,14 @@ class KeySearch(Struct, frozen=True):
     identity: KeyIdentity
     groups: dict[str, list[_RowGroup]] = {}
 
-    def of_files(self, paths: Sequence[str]) -> "KeySearch":
+    def of_files(self, paths: Sequence[str]) -> KeySearch:
         """Return a search of these files. It reads only the footers that this one lacks, because files never change."""
         new = [path for path in paths if path not in self.groups]
         with ThreadPoolExecutor(_THREADS) as pool:
             known = self.groups | dict(zip(new, pool.map(self._row_groups, new), strict=True))
         return replace(self, groups={path: known[path] for path in paths})
 
-    def within(self, keys: KeyRange) -> "KeySearch":
+    def within(self, keys: KeyRange) -> KeySearch:
         """Return a search of the files that may have keys of a range."""
         kept = {
             path: groups for path, groups in self.groups.items() if any(keys.overlaps(each.bounds) for each in groups)

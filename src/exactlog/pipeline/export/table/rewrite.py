@@ -4,7 +4,7 @@ import math
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
-from typing import Final, TypeAlias, TypeVar
+from typing import Final
 
 import pyarrow as pa
 from msgspec.structs import replace
@@ -37,9 +37,6 @@ _ROWS_PER_FILE_MIN: Final = 500
 
 CHANGE_FOLDER: Final = "_change_data"
 
-Item = TypeVar("Item")
-Result = TypeVar("Result")
-
 
 class Rewrites:
     """The driver's side of the tasks that prepare one commit.
@@ -60,7 +57,7 @@ class Rewrites:
         self.added: list[WrittenFile] = []
         self.hash_change = 0
 
-    def run(self, work: "Callable[[Item, Rewrite], Result]", items: Sequence[Item]) -> list[Result]:
+    def run[Item, Result](self, work: Callable[[Item, Rewrite], Result], items: Sequence[Item]) -> list[Result]:
         """Call `work` for each item in a task. The results are in no particular order."""
         count = min(len(items), self.tasks.cores * _TASKS_PER_CORE)
         groups = [items[number::count] for number in range(count)]
@@ -77,7 +74,7 @@ class Rewrites:
         discard_files(self.layout.root, [*self.added, *self.changes])
 
 
-FileRewrite: TypeAlias = Callable[[Sequence[StoredFile], Rewrites], Sequence[StoredFile]]
+type FileRewrite = Callable[[Sequence[StoredFile], Rewrites], Sequence[StoredFile]]
 """Takes the files of a table, writes new ones, and returns those that they replace."""
 
 

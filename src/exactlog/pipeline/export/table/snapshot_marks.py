@@ -1,11 +1,11 @@
 """Finds the events with which Debezium marks the first, the middle and the last rows of a snapshot."""
 
-from typing import TYPE_CHECKING, Final, Literal, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
 if TYPE_CHECKING:
     import pyarrow as pa
 
-Part: TypeAlias = Literal["first", "middle", "last"]
+type Part = Literal["first", "middle", "last"]
 
 _PARTS: Final[dict[str | None, Part]] = {
     "first": "first",
@@ -24,7 +24,7 @@ class Position(NamedTuple):
     offset: int
     time_ms: int
 
-    def is_after(self, other: "Position") -> bool:
+    def is_after(self, other: Position) -> bool:
         """Compare offsets in one partition. Between partitions, the timestamps of the one connector give the order."""
         if self.partition == other.partition >= 0:
             return self.offset > other.offset

@@ -9,7 +9,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import combinations
-from typing import Final, TypeAlias
+from typing import Final
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -31,7 +31,7 @@ _HINT: Final = (
 )
 
 
-Names: TypeAlias = tuple[str, ...]
+type Names = tuple[str, ...]
 
 
 class SeenColumns(Struct, frozen=True):
@@ -45,7 +45,7 @@ class SeenColumns(Struct, frozen=True):
     keys: frozenset[Names] = frozenset()
     pairs: frozenset[frozenset[str]] = frozenset()
 
-    def __or__(self, other: "SeenColumns") -> "SeenColumns":
+    def __or__(self, other: SeenColumns) -> SeenColumns:
         return SeenColumns(self.keys | other.keys, self.pairs | other.pairs)
 
     def conflicts(self) -> set[tuple[Names, Names]]:
@@ -56,7 +56,7 @@ class SeenColumns(Struct, frozen=True):
         }
 
 
-ColumnsByTopic: TypeAlias = dict[str, SeenColumns]
+type ColumnsByTopic = dict[str, SeenColumns]
 
 
 class KeyColumns:

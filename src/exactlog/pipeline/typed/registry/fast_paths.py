@@ -7,7 +7,7 @@ import json
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -15,7 +15,7 @@ import pyarrow.compute as pc
 from exactlog.schemas.values.value_types import ListOf, MapOf, Record, ValueType
 from exactlog.schemas.values.writers import AvroWriter, Writer
 
-FastPath: TypeAlias = Callable[[pa.Array], pa.StructArray]
+type FastPath = Callable[[pa.Array], pa.StructArray]
 """Returns one row of raw values for each payload, or raises `pa.ArrowInvalid`."""
 
 # pyruhvro ignores bytes after the last field. So each payload gets one more field, which must come back unchanged.

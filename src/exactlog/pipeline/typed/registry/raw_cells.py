@@ -8,7 +8,7 @@ The libraries return only raw numbers and bytes, because registries accept such 
 
 import struct
 from collections.abc import Callable, Collection, Iterator, Sequence
-from typing import Any, Final, NamedTuple, NoReturn, TypeAlias
+from typing import Any, Final, NamedTuple, NoReturn
 
 import pyarrow as pa
 
@@ -30,7 +30,7 @@ from exactlog.schemas.values.value_types import (
     ValueType,
 )
 
-Convert: TypeAlias = Callable[[Any], object]
+type Convert = Callable[[Any], object]
 
 DAYS: Final = range(-719_162, 2_932_897)
 MICROS: Final = range(DAYS.start * 86_400 * 10**6, DAYS.stop * 86_400 * 10**6)
@@ -58,7 +58,7 @@ class OtherSpelling(NamedTuple):
     column: FieldPath
     written: FieldPath
 
-    def below(self, column: str | None, written: str | None) -> "OtherSpelling":
+    def below(self, column: str | None, written: str | None) -> OtherSpelling:
         return OtherSpelling((column, *self.column), (written, *self.written))
 
 
