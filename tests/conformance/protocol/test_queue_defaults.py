@@ -243,9 +243,7 @@ def test_window_at_its_limit_of_runs_delivers_only_retries(broker, raw, worker, 
 
 
 @pytest.mark.parametrize("ending", ["kill", "stop"])
-def test_many_waiting_jobs_survive_a_restart_and_only_a_clean_stop_joins_their_records(
-    broker, raw, worker, connect, ending
-):
+def test_many_waiting_jobs_survive_a_restart(broker, raw, worker, connect, ending):
     configure(raw, "workers", LONG_BACKOFF)
     waiting = [*release_every_other(worker, SEPARATE_FROM_RUNS + 1), *release_every_other(worker, 5)]
     assert count_separate_runs(broker) == len(waiting)
@@ -253,7 +251,7 @@ def test_many_waiting_jobs_survive_a_restart_and_only_a_clean_stop_joins_their_r
     broker.restart()
 
     worker = join(connect(), worker.topic)
-    assert count_separate_runs(broker) == (len(waiting) if ending == "kill" else 0)
+    assert count_separate_runs(broker) == len(waiting)
     assert (worker.fetch(), worker.progress()) == ([], (0, len(waiting)))
     broker.clock.advance_ms(BACKOFF_MS)
     assert worker.fetch() == [(offset, offset, 2) for offset in waiting]

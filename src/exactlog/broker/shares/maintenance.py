@@ -30,14 +30,6 @@ class ShareMaintenance:
         if self._tasks is not None:
             self._tasks.stop()
 
-    def finish(self) -> None:
-        """Stop before a clean shutdown, and leave the windows in the format that a rollback to release 1.1 needs."""
-        self.stop()
-        for runner in self._broker.groups.runners() if self._broker.cluster is None else ():
-            if runner.is_usable and runner.machine.shares is not None and runner.machine.shares.separate_runs:
-                runner.decide(lambda shard, _: shard.open_shares().join_runs())
-                runner.append_decided()
-
     def _start_writer(self, share_partition: tuple[str, UUID, int]) -> None:
         self._load().start_writer(share_partition)
 

@@ -155,14 +155,6 @@ class ShareMachine(ShareState):
     def delete_window(self, share_partition: SharePartition, draft: ShareDraft) -> None:
         draft.write_window(share_partition, None, dict.fromkeys(self.separate_runs.get(share_partition, ())))
 
-    def join_runs(self) -> Decision:
-        """Store each window as one record, which release 1.1 can read in full."""
-        draft = ShareDraft()
-        for share_partition, runs in self.separate_runs.items():
-            if (window := self.window(share_partition)) is not None:
-                draft.write_window(share_partition, *window.take_records(runs, may_separate=False))
-        return draft.decision()
-
     def change_window[Result](
         self,
         share_partition: SharePartition,
