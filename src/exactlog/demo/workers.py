@@ -7,7 +7,7 @@ import sys
 from contextlib import suppress
 from typing import Any
 
-from confluent_kafka import Consumer, KafkaException, Message, Producer, libversion
+from confluent_kafka import Consumer, KafkaException, Message, Producer
 
 from exactlog.demo.child_program import follow_parent
 from exactlog.eos import Processor, ProcessorTransaction
@@ -32,8 +32,7 @@ def run_processor(address: str) -> None:
 def run_loop(address: str) -> None:
     """Bill at least once, which is the best that a loop without transactions can do."""
     client: dict[str, Any] = {"bootstrap.servers": address, "reconnect.backoff.max.ms": 1_000}
-    if libversion()[1] >= 0x020A0000:  # librdkafka 2.10 and later can otherwise hang after a broker restart
-        client["metadata.recovery.strategy"] = "none"
+    client["metadata.recovery.strategy"] = "none"  # librdkafka can otherwise hang after a broker restart
     member = {"group.id": "loop", "group.instance.id": "worker", "auto.offset.reset": "earliest"}
     producer = Producer({**client, "enable.idempotence": True})
     consumer = Consumer({**client, **member, "enable.auto.commit": False})
