@@ -2,18 +2,19 @@
 
 librdkafka can read the setting from a client's handle, and the handle is the first field of confluent-kafka's object.
 That layout is private, and a wrong address would crash the process. So this module touches only a real consumer, never
-a wrapper or a mock, and only with the versions that the tests cover. All other consumers pass unchecked.
+a wrapper or a mock, which pass unchecked. It rejects a version that the tests have not covered.
 """
 
 import ctypes
-import re
 from contextlib import suppress
 from functools import cache
 from importlib import import_module
 from typing import Any, Final
 
-TESTED_VERSIONS: Final = ((2, 6), (2, 17))
-"""The oldest and the newest minor version of confluent-kafka."""
+from exactlog.core.model.errors import ConfigError
+from exactlog.extras import install_hint, require_supported
+
+_OLDER_TESTED_VERSIONS: Final = tuple(f"2.{minor}." for minor in range(6, 13))  # besides those that the extra allows
 _DISARMED_INTERVAL: Final = b"86399999"
 """Marks a consumer whose auto-commit was turned off here, so that it is rejected again."""
 _VALUE_BYTES: Final = 16
@@ -26,13 +27,14 @@ def disarm_auto_commit(consumer: Any) -> bool:  # noqa: ANN401  the user's own o
     restarts in a loop would skip its whole input.
     """
     kafka = import_module("confluent_kafka.cimpl")
-    version = tuple(map(int, re.findall(r"\d+", import_module("confluent_kafka").__version__)[:2]))
-    # A mock can fake `isinstance`, but not `type`.
-    if not issubclass(type(consumer), kafka.Consumer) or not TESTED_VERSIONS[0] <= version <= TESTED_VERSIONS[1]:
+    if not (version := import_module("confluent_kafka").__version__).startswith(_OLDER_TESTED_VERSIONS):
+        require_supported("confluent-kafka", ConfigError, version=version)
+    if not issubclass(type(consumer), kafka.Consumer):  # A mock can fake `isinstance`, but not `type`.
         return False
     handle = ctypes.c_void_p.from_address(id(consumer) + object.__basicsize__)
-    if not handle.value or (library := _librdkafka(kafka.__file__)) is None:  # It is closed, or a subclass wraps one.
+    if not handle.value:  # It is closed, or a subclass wraps one.
         return False
+    library = _librdkafka(kafka.__file__)
     settings = ctypes.c_void_p(library.rd_kafka_conf(handle))
 
     def read(name: bytes) -> bytes:
@@ -53,10 +55,12 @@ def disarm_auto_commit(consumer: Any) -> bool:  # noqa: ANN401  the user's own o
 
 
 @cache
-def _librdkafka(extension_path: str) -> ctypes.CDLL | None:
-    """Return the library that the extension has loaded, or None if it does not export its functions."""
-    with suppress(OSError, AttributeError):
+def _librdkafka(extension_path: str) -> ctypes.CDLL:
+    """Return the library that the extension has loaded."""
+    try:
         library = ctypes.PyDLL(extension_path)
         library.rd_kafka_conf.restype = ctypes.c_void_p
-        return library
-    return None
+    except (OSError, AttributeError) as error:
+        message = f"cannot check the consumer for auto-commit with this build of confluent-kafka: {error}"
+        raise ConfigError(message, hint=install_hint("kafka")) from error
+    return library
