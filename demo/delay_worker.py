@@ -79,7 +79,8 @@ class Worker:
             }
         )
         self._consumer.subscribe([arguments.source])
-        self._producer = Producer(common | {"transactional.id": INSTANCE, "metadata.recovery.strategy": "none"})
+        own = {"transactional.id": INSTANCE, "metadata.recovery.strategy": "none", "partitioner": "murmur2_random"}
+        self._producer = Producer(common | own)
         self._transaction = transaction_sync(self._producer, self._consumer, timeout_ms=STEP_MS, retries=RETRIES)
 
     def run_transaction(self) -> None:

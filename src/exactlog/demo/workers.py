@@ -34,7 +34,7 @@ def run_loop(address: str) -> None:
     client: dict[str, Any] = {"bootstrap.servers": address, "reconnect.backoff.max.ms": 1_000}
     client["metadata.recovery.strategy"] = "none"  # librdkafka can otherwise hang after a broker restart
     member = {"group.id": "loop", "group.instance.id": "worker", "auto.offset.reset": "earliest"}
-    producer = Producer({**client, "enable.idempotence": True})
+    producer = Producer({**client, "enable.idempotence": True, "partitioner": "murmur2_random"})
     consumer = Consumer({**client, **member, "enable.auto.commit": False})
     consumer.subscribe(["orders"])
     while True:

@@ -111,6 +111,7 @@ def client_settings(
     producer = {
         **common,
         "message.max.bytes": RECORD_BYTES_MAX,
+        "partitioner": "murmur2_random",  # as in Kafka's Java client and all other writers of exactlog
         "topic.metadata.propagation.max.ms": timeout_ms // 2,  # a missing topic is reported as such, not as a timeout
         **{key: value for key, value in config.items() if not key.startswith(_CONSUMER_PREFIXES)},
         "transaction.timeout.ms": timeout_ms,
