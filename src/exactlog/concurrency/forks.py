@@ -4,6 +4,7 @@ The package's docstring lists that state.
 """
 
 import os
+import sys
 from collections.abc import Callable
 from types import MethodType
 from typing import Final, cast
@@ -19,6 +20,15 @@ def call_in_each_child(method: Callable[[], None]) -> None:
     """
     bound = cast("MethodType", method)
     _methods[bound.__self__] = bound.__func__
+
+
+def is_importing_main() -> bool:
+    """Return whether multiprocessing is importing the main file, to prepare a child or a pool's server.
+
+    A worker that a file without a `__main__` guard started there would take partitions, and the import would never end.
+    """
+    module = sys.modules.get("multiprocessing.process")
+    return module is not None and getattr(module.current_process(), "_inheriting", False)
 
 
 def _call_all() -> None:

@@ -1,5 +1,6 @@
 """Operations on open journals: lookup by key, transactions, subscriptions and maintenance."""
 
+import asyncio
 import logging
 from collections.abc import AsyncIterator, Collection, Iterable
 from contextlib import asynccontextmanager
@@ -86,7 +87,7 @@ class OpenJournals:
         if idempotency_key is not None:
             transaction.key = TransactionKey(self.parts, idempotency_key)
         try:
-            with transaction_block(self.parts):
+            with transaction_block(self.parts, task=asyncio.current_task()):
                 yield transaction
         except Exception as error:
             if transaction.key is not None:

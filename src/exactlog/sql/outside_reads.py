@@ -6,7 +6,7 @@ such a read.
 
 So after a read, each call commits alone, until `LONE_CALLS` calls in a row have made none. A read that follows
 uncommitted calls makes its own call *stale*. The worker undoes that call, commits the earlier ones, and repeats it.
-One repeated call costs far less than that many commits, so a read after `LONE_CALLS` calls without one is taken as
+One repeated call costs less than that many commits, so a read after `LONE_CALLS` calls without one is taken as
 rare, and the calls after it share a commit again.
 
 The stale read raises an error instead of running, because the handler might keep its result in a cache. But an error
@@ -16,7 +16,7 @@ once. Later, such a read runs, and its call is undone when it has returned.
 
 from typing import Final
 
-LONE_CALLS: Final = 1_000
+LONE_CALLS: Final = 16
 REPEAT_REASON: Final = "a call has read through another connection"
 
 

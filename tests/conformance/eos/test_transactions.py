@@ -215,6 +215,16 @@ async def test_block_without_offsets_for_new_input_aborts_and_rewinds(shop):
     assert len(await shop.face.read(consumer, 6)) == 6
 
 
+async def test_block_without_offsets_or_output_passes_although_its_consumer_has_moved(shop):
+    producer, consumer = await shop.producer(), await shop.consumer()
+    await shop.face.read(consumer, 6)
+
+    async with transaction(producer, consumer):
+        pass
+
+    assert shop.committed() == NOTHING
+
+
 async def test_block_without_offsets_commits_its_output_if_the_consumer_has_read_nothing_new(shop):
     producer, consumer = await shop.producer(), await shop.consumer()
     async with transaction(producer, consumer) as txn:

@@ -106,6 +106,31 @@ async def test_only_the_task_in_a_transaction_block_is_warned(journals, journal)
             await journal.update(int, add, lambda _: [1], idempotency_key="k")
 
 
+async def test_writer_task_that_a_block_starts_and_does_not_await_may_write(journals, journal):
+    is_written = asyncio.Event()
+    async with journals.transaction():
+        writer = asyncio.create_task(journal.append([1]))
+        writer.add_done_callback(lambda _: is_written.set())
+        await is_written.wait()
+
+    await writer
+    assert await events_of(journal) == [1]
+
+
+async def in_task_group(write):
+    async with asyncio.TaskGroup() as tasks:
+        tasks.create_task(write)
+
+
+@pytest.mark.parametrize("wait", [asyncio.create_task, asyncio.gather, asyncio.shield, in_task_group])
+async def test_lone_write_in_a_task_that_the_block_awaits_is_rejected(journals, journal, wait):
+    async with journals.transaction():
+        with pytest.raises((JournalInputError, ExceptionGroup)):
+            await wait(journal.append([1]))
+
+    assert await events_of(journal) == []
+
+
 async def test_lone_write_that_a_repeated_block_would_double_is_rejected(journals, journal, topic):
     audit = journals[topic, "audit"]
 

@@ -10,6 +10,7 @@ from functools import partial
 from importlib import import_module
 from typing import Any, Final
 
+from exactlog.concurrency.forks import is_importing_main
 from exactlog.concurrency.stalls import stack_of
 from exactlog.concurrency.thread_pool import SerialThread
 from exactlog.core.model.clock import Clock
@@ -26,7 +27,6 @@ from exactlog.extras import naming_missing_extra
 _logger = logging.getLogger("exactlog.eos")
 
 _PRODUCER_DEFAULTS: Final = {
-    "partitioner": "murmur2_random",  # as in Kafka's Java client and exactlog's own
     "topic.metadata.propagation.max.ms": 1_000,  # the other rows wait this long for a missing topic
 }
 
@@ -77,6 +77,8 @@ class Relay:
             ConfigError: the tables belong to an outbox of another name, or retention can delete the last mark.
         """
         check_flags(follow=follow, accept_loss=accept_loss)
+        if is_importing_main():
+            return
         with self._one_run(is_guest=False):
             self._run(follow=follow, accept_loss=accept_loss)
 
@@ -86,6 +88,8 @@ class Relay:
         If SIGTERM has its default action, and the process still lives 10 seconds after it, the signal is raised again.
         """
         check_flags(follow=follow, accept_loss=accept_loss)
+        if is_importing_main():
+            return
         run = partial(self._run, follow=follow, accept_loss=accept_loss)
         with self._one_run(is_guest=True), SerialThread("exactlog-relay") as thread:
             await uninterrupted(asyncio.get_running_loop().run_in_executor(thread, run), on_cancel=self.stop)

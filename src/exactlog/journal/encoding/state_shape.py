@@ -7,9 +7,9 @@ module of a class, the order of fields, or the spelling of a type (`Optional[int
 
 import dataclasses
 import hashlib
-import inspect
 import types
 import typing
+from annotationlib import Format, ForwardRef, get_annotations
 from collections.abc import Mapping
 from functools import lru_cache
 from typing import Annotated, Any, Final, Literal, Union
@@ -36,6 +36,8 @@ def _cached_shape_of(kind: type) -> str | None:
 def _described(declared: Any, enclosing: tuple[type, ...]) -> str:  # noqa: ANN401  any annotation
     """Describe a type. `enclosing` holds the classes that are being described, which a field may refer to again."""
     origin, arguments = typing.get_origin(declared), typing.get_args(declared)
+    if isinstance(declared, ForwardRef) and declared.__forward_is_class__:  # an unquoted name for type checkers
+        return declared.__forward_arg__
     if origin is Annotated:
         return _described(arguments[0], enclosing)
     if origin is Literal:  # a new member, like one of an enum, does not change what old states mean
@@ -89,7 +91,7 @@ def _field_types(kind: type) -> Mapping[str, object] | None:
     elif dataclasses.is_dataclass(kind):
         names = tuple(field.name for field in dataclasses.fields(kind))
     elif typing.is_typeddict(kind):
-        names = tuple(kind.__annotations__)
+        names = tuple(get_annotations(kind, format=Format.FORWARDREF))
     elif issubclass(kind, tuple) and hasattr(kind, "_fields"):
         names = kind._fields
         stored_names = {name: f"{at}.{name}" for at, name in enumerate(names)}
@@ -98,5 +100,6 @@ def _field_types(kind: type) -> Mapping[str, object] | None:
     try:
         hints = typing.get_type_hints(kind)
     except NameError:  # a name is imported only for type checkers; a custom codec can still store the class
-        hints = {name: hint for base in reversed(kind.__mro__) for name, hint in inspect.get_annotations(base).items()}
+        declared = (get_annotations(base, format=Format.FORWARDREF) for base in reversed(kind.__mro__))
+        hints = {name: hint for each in declared for name, hint in each.items()}
     return {stored_names.get(name, name): hints.get(name, Any) for name in names}
