@@ -3,11 +3,12 @@
 from collections.abc import Collection
 from typing import Protocol
 
+from exactlog.core.protocol.messages.delete_records import ErasureStatus, KeyErasure
 from exactlog.storage.partition.partition_log import PartitionLog
 
 
 class Erasures(Protocol):
-    """Removes erased event journal records from the data directory."""
+    """Removes erased records from the data directory."""
 
     async def outcome(
         self, partition: PartitionLog, offset: int, *, wait_s: float, together_with: Collection[int] = ()
@@ -22,3 +23,6 @@ class Erasures(Protocol):
         Raises:
             KafkaError: it failed. The next call starts it again.
         """
+
+    async def key_outcome(self, partition: PartitionLog, erasure: KeyErasure, *, wait_s: float) -> ErasureStatus:
+        """Do the same for an erasure or a search by key. The status shows whether it is still running."""

@@ -9,8 +9,9 @@ Each step may be repeated, and the broker stores no progress. After a crash, the
 
 import asyncio
 import logging
+import weakref
 from asyncio.tasks import sleep
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Coroutine
 from functools import partial
 from typing import Final, TypeAlias
 
@@ -21,12 +22,14 @@ from exactlog.core.journal.erasure import Erasure
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import DamageError, DecodeError, KafkaError
+from exactlog.core.protocol.messages.delete_records import ErasureStatus, KeyErasure
 from exactlog.core.record.batch_format import crc_is_valid
 from exactlog.core.record.record_format import Record, decode_records
 from exactlog.storage.fs.atomic_write import SyncFailedError
 from exactlog.storage.maintenance.compaction import CompactionSource
+from exactlog.storage.maintenance.key_removal import KeyRemoval
 from exactlog.storage.maintenance.pacing import AbandonedError
-from exactlog.storage.maintenance.redaction import Redaction
+from exactlog.storage.maintenance.redaction import ErasingPass, Redaction
 from exactlog.storage.partition.partition_log import PartitionLog
 from exactlog.storage.partition.waiters import await_callback
 
@@ -37,6 +40,9 @@ ERASURES_MAX: Final = 10_000
 WAIT_S_MAX: Final = 30.0
 """The timeout for each wait of an erasure, such as that for an open transaction."""
 _POLL_S: Final = 0.01
+KEY_ERASURES_MAX: Final = 100
+"""The same limit for erasures by key, each of which can hold megabytes of keys."""
+_UNREQUESTED_S_MAX: Final = 30.0
 
 _Outcome: TypeAlias = asyncio.Future[int | KafkaError]
 
@@ -64,6 +70,8 @@ class LogEraser:
         self._on_sync_failed = on_sync_failed
         self._outcomes: dict[tuple[PartitionLog, int], _Outcome] = {}
         self._waiting: dict[PartitionLog, dict[int, _Outcome]] = {}  # the erasures of each partition's next pass
+        self._key_outcomes: dict[tuple[PartitionLog, KeyErasure], asyncio.Future[ErasureStatus | KafkaError]] = {}
+        self._reached: dict[tuple[PartitionLog, KeyErasure], Callable[[], int]] = {}  # of the running pass
         self._passes: set[asyncio.Task[None]] = set()
         self._turn = asyncio.Lock()
 
@@ -83,12 +91,31 @@ class LogEraser:
             raise result
         return result
 
+    async def key_outcome(self, partition: PartitionLog, erasure: KeyErasure, *, wait_s: float) -> ErasureStatus:
+        """See `Erasures`."""
+        name = partition, erasure
+        if (outcome := self._key_outcomes.get(name)) is None:
+            if len(self._key_outcomes) >= KEY_ERASURES_MAX:
+                raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, f"at most {KEY_ERASURES_MAX} erasures can run at a time")
+            outcome = self._key_outcomes[name] = asyncio.Future()
+            self._start_pass(self._run_key_pass(partition, erasure, outcome))
+        await asyncio.wait([outcome], timeout=wait_s)
+        if not outcome.done():
+            return ErasureStatus(reached_offset=self._reached.get(name, int)())
+        if self._key_outcomes.get(name) is outcome:
+            del self._key_outcomes[name]
+        if isinstance(result := outcome.result(), KafkaError):
+            raise result
+        return result
+
     def stop(self) -> None:
         """Cancel the running erasures."""
         for task in self._passes:
             task.cancel()
         self._waiting.clear()
-        _fail_unfinished(self._outcomes.values(), KafkaError(ErrorCode.REQUEST_TIMED_OUT, "the broker stopped"))
+        stopped = KafkaError(ErrorCode.REQUEST_TIMED_OUT, "the broker stopped")
+        _fail_unfinished(self._outcomes.values(), stopped)
+        _fail_unfinished(self._key_outcomes.values(), stopped)
 
     def _start(self, partition: PartitionLog, offsets: set[int], *, requested: int) -> None:
         """Add the new erasures to the next pass, and those that have failed, unless that failure is now reported."""
@@ -106,45 +133,86 @@ class LogEraser:
             raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, f"at most {ERASURES_MAX} erasures can run at a time")
         if partition not in self._waiting:
             self._waiting[partition] = {}
-            task = start_task(self._run_pass(partition))
-            self._passes.add(task)
-            task.add_done_callback(self._passes.discard)
+            self._start_pass(self._run_pass(partition))
         for offset in new:
             self._outcomes[partition, offset] = self._waiting[partition][offset] = asyncio.Future()
+
+    def _start_pass(self, work: Coroutine[None, None, None]) -> None:
+        task = start_task(work)
+        self._passes.add(task)
+        task.add_done_callback(self._passes.discard)
 
     async def _run_pass(self, partition: PartitionLog) -> None:
         async with self._turn:
             outcomes = self._waiting.pop(partition)
             try:
                 if erasures := await _read_erasures(partition, outcomes):
-                    for erasure, count in (await self._erase(partition, erasures)).items():
+                    for erasure, count in (await self._erase_journals(partition, erasures)).items():
                         outcomes[erasure.end_offset].set_result(count)
             except Exception as error:  # noqa: BLE001  every erasure of the pass reports it
-                if isinstance(error, SyncFailedError):
-                    self._on_sync_failed(f"{partition.topic_partition}: {error}")
-                failure = _failure(error)
-                _logger.error("%s: an erasure failed: %s", partition.topic_partition, failure)
-                _fail_unfinished(outcomes.values(), failure)
+                _fail_unfinished(outcomes.values(), self._report(partition, error))
 
-    async def _erase(self, partition: PartitionLog, erasures: list[Erasure]) -> dict[Erasure, int]:
+    async def _run_key_pass(
+        self, partition: PartitionLog, erasure: KeyErasure, outcome: asyncio.Future[ErasureStatus | KafkaError]
+    ) -> None:
+        async with self._turn:
+            try:
+                outcome.set_result(await self._erase_keys(partition, erasure))
+            except Exception as error:  # noqa: BLE001  the client gets it
+                outcome.set_result(self._report(partition, error))
+            self._reached.clear()
+        # If the client has died, its keys must not stay in memory.
+        asyncio.get_running_loop().call_later(_UNREQUESTED_S_MAX, self._forget, weakref.ref(outcome))
+
+    def _forget(self, outcome: Callable[[], object]) -> None:
+        self._key_outcomes = {name: each for name, each in self._key_outcomes.items() if each is not outcome()}
+
+    def _report(self, partition: PartitionLog, error: Exception) -> KafkaError:
+        if isinstance(error, SyncFailedError):
+            self._on_sync_failed(f"{partition.topic_partition}: {error}")
+        failure = _failure(error)
+        if failure.error_code is not ErrorCode.POLICY_VIOLATION:
+            _logger.error("%s: an erasure failed: %s", partition.topic_partition, failure)
+        return failure
+
+    async def _erase_journals(self, partition: PartitionLog, erasures: list[Erasure]) -> dict[Erasure, int]:
         # A reader learns of the erasure before it meets a rewritten record only if the action is visible to it.
         end_offset = max(erasure.end_offset for erasure in erasures)
         await _wait_until(partition, lambda: partition.last_stable_offset > end_offset, "an open transaction to end")
-        cleaner = self._cleaner()
-        async with cleaner.rewriting(partition) as pacer:
+        async with self._cleaner().rewriting(partition) as pacer:
             redaction = Redaction(partition.files, partition.directory, erasures, pause=pacer.pause)
-            segments = CompactionSource.of(partition.committed).segments
-            last_base = await cleaner.on_thread(partition, partial(redaction.scan, segments))
-            if last_base is not None:
-                await _seal(partition, last_base)
+            await self._rewrite(partition, redaction)
+        await self._delete_copies(partition)
+        return redaction.counts
+
+    async def _erase_keys(self, partition: PartitionLog, erasure: KeyErasure) -> ErasureStatus:
+        cleaner, topic = self._cleaner(), partition.topic_partition.topic
+        async with cleaner.rewriting(partition) as pacer:
+            removal = KeyRemoval(partition.files, partition.directory, topic, erasure, pause=pacer.pause)
+            self._reached[partition, erasure] = lambda: removal.filter.reached_offset
+            if erasure.is_search:
                 segments = CompactionSource.of(partition.committed).segments
-                change = await cleaner.on_thread(partition, partial(redaction.rewrite, segments))
-                if change is not None:
-                    await cleaner.publish(partition, redaction, change)
+                search = partial(removal.search, segments, log_start=partition.log_start_offset)
+                return await cleaner.on_thread(partition, search)
+            await self._rewrite(partition, removal)
+        await self._delete_copies(partition)
+        return ErasureStatus(record_count=removal.filter.removed)
+
+    async def _rewrite(self, partition: PartitionLog, erasing: ErasingPass) -> None:
+        cleaner = self._cleaner()
+        segments = CompactionSource.of(partition.committed).segments
+        last_base = await cleaner.on_thread(partition, partial(erasing.scan, segments))
+        if last_base is not None:
+            await _seal(partition, last_base)
+            segments = CompactionSource.of(partition.committed).segments
+            change = await cleaner.on_thread(partition, partial(erasing.rewrite, segments))
+            if change is not None:
+                await cleaner.publish(partition, erasing, change)
+
+    async def _delete_copies(self, partition: PartitionLog) -> None:
         if not await self._flush_commit_journal() or partition.storage_error is not None:
             raise OSError("the commit journal's files cannot be deleted; the broker's log has the cause")
         await self._delete_replaced(partition)
-        return redaction.counts
 
     async def _delete_replaced(self, partition: PartitionLog) -> None:
         """Delete the files of all removed segments, including those that retention or an earlier attempt has left."""
@@ -169,7 +237,7 @@ class LogEraser:
                 raise OSError(f"cannot delete {partition.directory}/{name}; correct the cause and restart the broker")
 
 
-def _fail_unfinished(outcomes: Collection[_Outcome], failure: KafkaError) -> None:
+def _fail_unfinished[T](outcomes: Collection[asyncio.Future[T | KafkaError]], failure: KafkaError) -> None:
     for outcome in outcomes:
         if not outcome.done():
             outcome.set_result(failure)

@@ -94,10 +94,14 @@ def _alter_configs(request: Any, response: Any) -> Iterator[Change]:  # noqa: AN
 def _delete_records(request: DeleteRecordsRequest, response: DeleteRecordsResponse | None) -> Iterator[Change]:
     codes = _partition_codes(response.topics if response else ())
     for topic in request.topics:
-        offsets = {each.partition_index: each.offset for each in topic.partitions if each.erasure_offset == NO_ERASURE}
+        trims = (each for each in topic.partitions if each.erasure_offset == NO_ERASURE and each.key_erasure is None)
+        offsets = {each.partition_index: each.offset for each in trims}
         for code, found in _by_code(topic.name, offsets, codes):
             yield Change("delete-records", _TOPIC, topic.name, code, {"before": found})
         erasures = {each.partition_index: each.erasure_offset for each in topic.partitions if each.erasure_offset >= 0}
+        for each in topic.partitions:  # The keys are left out, because the audit log would keep them.
+            if each.key_erasure is not None and not each.key_erasure.is_search:
+                erasures[each.partition_index] = each.key_erasure.end_offset
         for code, found in _by_code(topic.name, erasures, codes):
             yield Change("erase-records", _TOPIC, topic.name, code, {"before": found})
 

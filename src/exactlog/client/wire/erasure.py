@@ -1,7 +1,9 @@
-"""Requests the erasure of event journal records, with exactlog's tagged fields of DeleteRecords."""
+"""Requests the erasure of records, with exactlog's tagged fields of DeleteRecords."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final
+
+from msgspec.structs import replace
 
 from exactlog.client.arguments import check_collection
 from exactlog.client.ports import ClientSettings
@@ -21,12 +23,17 @@ from exactlog.core.protocol.messages.delete_records import (
     DeleteRecordsResponse,
     DeleteRecordsTopic,
     ErasureStatus,
+    KeyErasure,
 )
 from exactlog.core.security.needs import on_topic
 
 _TAGS_SINCE: Final = 2
 ERASURES_PER_PASS: Final = 5_000
 """Half of the erasures that a broker accepts at a time."""
+KEYS_PER_PASS: Final = 20_000
+_KEY_BYTES_PER_PASS: Final = 2 * 1024 * 1024
+"""Both keep a request within the broker's limits."""
+_PROGRESS_MS: Final = 1_000
 
 
 class WireErasure:
@@ -61,6 +68,23 @@ class WireErasure:
                     counts[offset] = await self.erase(topic_partition, offset)
         return counts
 
+    async def apply_key_erasure(
+        self, topic_partition: TopicPartition, erasure: KeyErasure, progress: Callable[[int], None] = lambda _: None
+    ) -> ErasureStatus:
+        """See `Admin`."""
+        total = ErasureStatus(record_count=0)
+        for keys in _passes(erasure.keys):
+            part = DeleteRecordsPartition(
+                partition_index=topic_partition.partition, key_erasure=replace(erasure, keys=keys)
+            )
+            while (
+                status := await self._request(topic_partition, (part,), wait_ms_max=_PROGRESS_MS)
+            ).record_count == STILL_RUNNING:
+                progress(status.reached_offset)
+            count, matches = total.record_count + status.record_count, total.matches + status.matches
+            total = replace(status, record_count=count, matches=matches)
+        return total
+
     async def _await_last(self, topic_partition: TopicPartition, offsets: Sequence[int]) -> int:
         while (count := (await self._status(topic_partition, offsets)).record_count) == STILL_RUNNING:
             pass  # the broker has waited before it responded
@@ -70,13 +94,23 @@ class WireErasure:
         self, topic_partition: TopicPartition, offsets: Sequence[int], *, waits: bool = True
     ) -> ErasureStatus:
         """Start the erasures at some offsets, and return the status of the last."""
-        what, found = f"erase records of {topic_partition}", dict[TopicPartition, ErasureStatus]()
-        # A broker that skips the tagged field deletes the records below offset 0, which are none.
         wanted = tuple(
             DeleteRecordsPartition(partition_index=topic_partition.partition, erasure_offset=each) for each in offsets
         )
+        return await self._request(
+            topic_partition, wanted, wait_ms_max=self._settings.request_timeout_ms if waits else 0
+        )
+
+    async def _request(
+        self, topic_partition: TopicPartition, wanted: tuple[DeleteRecordsPartition, ...], *, wait_ms_max: int
+    ) -> ErasureStatus:
+        """Send entries whose `offset` is 0, so that a broker that skips the tagged fields deletes nothing."""
+        what, found = f"erase records of {topic_partition}", dict[TopicPartition, ErasureStatus]()
+        is_by_key = wanted[0].key_erasure is not None
         topics = (DeleteRecordsTopic(name=topic_partition.topic, partitions=wanted),)
-        request = DeleteRecordsRequest(topics=topics, timeout_ms=self._settings.request_timeout_ms // 2 if waits else 0)
+        request = DeleteRecordsRequest(
+            topics=topics, timeout_ms=min(self._settings.request_timeout_ms // 2, wait_ms_max)
+        )
 
         async def query(connection: BrokerConnection, _: Sequence[TopicPartition]) -> list[KafkaError]:
             version = connection.versions.pick(ApiKey.DELETE_RECORDS, at_least=_TAGS_SINCE)
@@ -86,14 +120,30 @@ class WireErasure:
                 self._cluster.forget(topic_partition.topic)
                 detail = None if result.erasure is None else result.erasure.error_message
                 needs = [on_topic(Operation.DELETE, topic_partition.topic)]
-                return [rejection(result.error_code, what, detail, needs=needs)]
+                error = rejection(result.error_code, what, detail, needs=needs)
+                if is_by_key and detail:
+                    # A retry would start a new pass, and report it as running. So a slow failure would never end.
+                    error.retryable = False
+                return [error]
             if result.erasure is None:
                 raise UnsupportedError(
                     f"cannot {what}: the broker cannot rewrite its log, which only a current exactlog broker does",
-                    hint="on Apache Kafka, purge the journal and let the topic's retention delete its records",
+                    hint="on Apache Kafka, only a retention, or a tombstone in a compacted topic, removes records"
+                    if is_by_key
+                    else "on Apache Kafka, purge the journal and let the topic's retention delete its records",
                 )
             found[topic_partition] = result.erasure
             return []
 
         await ask_leaders(self._cluster, what, [topic_partition], found, query, settings=self._settings)
         return found[topic_partition]
+
+
+def _passes(keys: Sequence[bytes]) -> Iterator[tuple[bytes, ...]]:
+    start = size = 0
+    for index, key in enumerate(keys):
+        if index > start and (index - start == KEYS_PER_PASS or size + len(key) > _KEY_BYTES_PER_PASS):
+            yield tuple(keys[start:index])
+            start, size = index, 0
+        size += len(key)
+    yield tuple(keys[start:])

@@ -4,8 +4,8 @@ Compaction replaces sealed segments with smaller ones through `remove` and `add`
 in one version. Offsets do not change, so the rest of the table state is unaffected. A rewritten segment is sealed even
 if it is the last one, so the next append starts a new segment.
 
-Erasure rewrites segments in the same way, but keeps every record. Readers must not take that for a compaction, so such
-a segment has a generation from a range of its own.
+Erasure rewrites segments in the same way, but its result replaces the records in every version, and is no loss for a
+reader. Readers must not take that for a compaction, so such a segment has a generation from a range of its own.
 """
 
 from collections.abc import Iterable, Sequence

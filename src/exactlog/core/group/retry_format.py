@@ -15,7 +15,7 @@ Header: TypeAlias = tuple[str, bytes | None]
 RETRY_INFIX: Final = ".exactlog-retry-"
 _TOPIC: Final = re.compile(rf"(.+){re.escape(RETRY_INFIX)}([1-9][0-9]*)")
 _ERROR_HEADER: Final = "exactlog.retry.error"
-_SOURCE_HEADER: Final = "exactlog.retry.source"
+SOURCE_HEADER: Final = "exactlog.retry.source"
 _SOURCE: Final = re.compile(rb"1:([a-zA-Z0-9._-]+):(\d{1,10}):(\d{1,19}):(\d):(-?\d{1,19})")
 
 
@@ -49,7 +49,7 @@ class RetrySource(NamedTuple):
 def encode_retry_headers(headers: Sequence[Header], source: RetrySource, reason: str) -> list[Header]:
     """Return the headers of a retry record, given those of the original."""
     position = ":".join(map(str, (1, *source)))
-    return [*headers, (_ERROR_HEADER, reason.encode(errors="replace")), (_SOURCE_HEADER, position.encode())]
+    return [*headers, (_ERROR_HEADER, reason.encode(errors="replace")), (SOURCE_HEADER, position.encode())]
 
 
 def decode_retry_headers(headers: Sequence[Header]) -> tuple[RetrySource, list[Header]] | None:
@@ -57,10 +57,10 @@ def decode_retry_headers(headers: Sequence[Header]) -> tuple[RetrySource, list[H
     # The original may have had such headers itself, and a tracing agent may have appended its own.
     for index in reversed(range(1, len(headers))):
         name, value = headers[index]
-        if name == _SOURCE_HEADER:
+        if name == SOURCE_HEADER:
             if (found := _SOURCE.fullmatch(value or b"")) is None:
                 raise DecodeError(
-                    f"a retry record has the malformed header {_SOURCE_HEADER}={value!r:.80}",
+                    f"a retry record has the malformed header {SOURCE_HEADER}={value!r:.80}",
                     hint="Upgrade exactlog if a newer release has run in this group.",
                 )
             return RetrySource(found[1].decode(), *map(int, found.groups()[1:])), list(headers[: index - 1])

@@ -1,11 +1,13 @@
-"""Rewrites the segments that hold erased event journal records. Every batch and record keeps its offset.
+"""Rewrites the segments that hold erased records. Every batch keeps its offsets.
 
-`core.journal.erasure` decides what remains of a record. As after a compaction, the caller publishes the version that
-swaps the new segments in.
+`core.journal.erasure` decides what remains of an event journal's record. As after a compaction, the caller publishes
+the version that swaps the new segments in.
 """
 
+from abc import ABC, abstractmethod
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from typing import Final
 
 from exactlog.core.codec.compression import Compression
@@ -26,8 +28,52 @@ _SEARCHED_KEYS_MAX: Final = 32
 """With more keys, decoding a batch is cheaper than searching its bytes for each."""
 
 
-class Redaction(RewritePass):
-    """Applies erasures to one partition: `scan`, then `rewrite`. Both block, and raise `DamageError` and `OSError`.
+class ErasingPass(RewritePass, ABC):
+    """Erases in one partition: `scan`, then `rewrite`. Both block, and raise `DamageError` and `OSError`."""
+
+    def __init__(self, files: SegmentFiles, directory: str, *, pause: Pause) -> None:
+        super().__init__(files, directory, pause=pause)
+        self._changing: set[int] = set()  # the base offsets of the segments to rewrite
+
+    @abstractmethod
+    def scan(self, segments: Sequence[Segment]) -> int | None:
+        """Find the records to change. Return the base offset of the last segment that has any, or None."""
+
+    def rewrite(self, segments: Sequence[Segment]) -> TableChange | None:
+        """Write the new segments, and return the change to commit. Those that `scan` found must be sealed by now."""
+        try:
+            pieces = [self._rewrite_segment(segment) for segment in segments if segment.base_offset in self._changing]
+            has_aborted = any(len(piece.source.aborted) for piece in pieces)
+            return self._finish(segments, [[piece] for piece in pieces], has_aborted=has_aborted) if pieces else None
+        except BaseException:
+            self.discard()
+            raise
+
+    @abstractmethod
+    def _rewrite_batch(self, piece: SegmentPiece, position: int, header: BatchHeader) -> None:
+        """Keep or replace the next batch of a segment."""
+
+    def _rewrite_segment(self, segment: Segment) -> SegmentPiece:
+        piece = self._new_piece(segment)
+        for position, header in segment.headers_from(0):
+            self._pause()
+            self._rewrite_batch(piece, position, header)
+        piece.finish()
+        return piece
+
+    def _next_name(self, segment: Segment) -> str:
+        return next_generation(segment.name, keeps_records=True)
+
+    @contextmanager
+    def _decoding(self, segment: Segment, position: int) -> Iterator[None]:
+        try:
+            yield
+        except DecodeError as error:
+            raise self._undecodable(segment, position, error) from error
+
+
+class Redaction(ErasingPass):
+    """Applies the erasures of event journals. Every record keeps its offset.
 
     Attributes:
         counts: the number of records that each erasure changes. `scan` sets it.
@@ -40,11 +86,9 @@ class Redaction(RewritePass):
         for erasure in self.counts:
             by_key[erasure.key].append(erasure)
         self._by_key: Mapping[bytes | None, Sequence[Erasure]] = dict(by_key)
-        self._changing: dict[int, set[int]] = {}
-        """The base offsets of the batches to change, by the base offset of their segment."""
+        self._changing_batches: set[int] = set()
 
     def scan(self, segments: Sequence[Segment]) -> int | None:
-        """Find the records to change. Return the base offset of the last segment that has any, or None."""
         end_offset = max(erasure.end_offset for erasure in self.counts)
         found = []
         for segment in segments:
@@ -60,21 +104,9 @@ class Redaction(RewritePass):
                 for erasure in self._by_key.get(record.key, ()):
                     if erasure.redact(record) is not record:
                         self.counts[erasure] += 1
-                        self._changing.setdefault(segment.base_offset, set()).add(header.base_offset)
+                        self._changing.add(segment.base_offset)
+                        self._changing_batches.add(header.base_offset)
         return max(self._changing, default=None)
-
-    def rewrite(self, segments: Sequence[Segment]) -> TableChange | None:
-        """Write the new segments, and return the change to commit. Those that `scan` found must be sealed by now."""
-        try:
-            pieces = [self._redact_segment(segment) for segment in segments if segment.base_offset in self._changing]
-            has_aborted = any(len(piece.source.aborted) for piece in pieces)
-            return self._finish(segments, [[piece] for piece in pieces], has_aborted=has_aborted) if pieces else None
-        except BaseException:
-            self.discard()
-            raise
-
-    def _next_name(self, segment: Segment) -> str:
-        return next_generation(segment.name, keeps_records=True)
 
     def _see(self, segment: Segment, position: int, header: BatchHeader) -> bool:
         """Show the erasures their records in a batch, and return whether there are any."""
@@ -89,21 +121,14 @@ class Redaction(RewritePass):
         return bool(records)
 
     def _decode(self, segment: Segment, position: int, header: BatchHeader, batch: bytes) -> list[Record]:
-        try:
+        with self._decoding(segment, position):
             return list(decode_records(batch, header=header))
-        except DecodeError as error:
-            raise self._undecodable(segment, position, error) from error
 
-    def _redact_segment(self, segment: Segment) -> SegmentPiece:
-        piece, changing = self._new_piece(segment), self._changing[segment.base_offset]
-        for position, header in segment.headers_from(0):
-            self._pause()
-            if header.base_offset in changing:
-                piece.replace(header, self._redact_batch(segment, position, header), kept=header.record_count)
-            else:
-                piece.keep(position, header)
-        piece.finish()
-        return piece
+    def _rewrite_batch(self, piece: SegmentPiece, position: int, header: BatchHeader) -> None:
+        if header.base_offset in self._changing_batches:
+            piece.replace(header, self._redact_batch(piece.source, position, header), kept=header.record_count)
+        else:
+            piece.keep(position, header)
 
     def _redact_batch(self, segment: Segment, position: int, header: BatchHeader) -> bytes:
         encoded = []

@@ -1,18 +1,46 @@
 """DeleteRecords (key 21): advances the log start offset. Version 1 changes throttling only.
 
-exactlog adds a tagged field (KIP-482) in each direction, which other implementations skip. `erasure_offset` asks for
-the execution of an event journal's erasure instead, and `erasure` reports on it. See docs/formats/erasure.md.
+exactlog adds tagged fields (KIP-482), which other implementations skip. `erasure_offset` requests an event journal's
+erasure instead, and `key_erasure` that of some keys' records. `erasure` reports on both. See docs/formats/erasure.md.
 """
 
 from typing import Annotated, Final
 
 from exactlog.core.codec.message_schema import Message, Structure
-from exactlog.core.codec.wire_types import Bool, Field, Int16, Int32, Int64, String
+from exactlog.core.codec.wire_types import Bool, Bytes, Field, Int16, Int32, Int64, String
 from exactlog.core.protocol.messages.produce import FIRST_TAG_OF_OUR_OWN
 
 NO_ERASURE: Final = -1
 CHECK_ERASURE: Final = -2
 STILL_RUNNING: Final = -1
+
+
+class KeyErasure(Structure):
+    """Selects the records with some keys in a range of offsets, whose end is exclusive.
+
+    With `sources`, it selects only the retries and dead letters of those topics' records. A search changes nothing.
+    """
+
+    keys: tuple[Bytes, ...] = ()
+    sources: tuple[String, ...] = ()
+    start_offset: Int64 = 0
+    end_offset: Int64 = 0
+    is_search: Bool = False
+
+
+class KeyMatch(Structure):
+    """The records of one key that a search has found.
+
+    Attributes:
+        source: the topic of their originals, if the search had `sources`.
+        count: how many are in the log. It is 0 if all were trimmed or replaced, but are still in a file.
+        end_offset: the offset after the last of those in the log, or 0.
+    """
+
+    key: Bytes = b""
+    source: String = ""
+    count: Int64 = 0
+    end_offset: Int64 = 0
 
 
 class DeleteRecordsPartition(Structure):
@@ -21,6 +49,7 @@ class DeleteRecordsPartition(Structure):
     partition_index: Int32 = 0
     offset: Int64 = 0
     erasure_offset: Annotated[Int64, Field("2+", tag=FIRST_TAG_OF_OUR_OWN)] = NO_ERASURE
+    key_erasure: Annotated[KeyErasure | None, Field("2+", tag=FIRST_TAG_OF_OUR_OWN + 1)] = None
 
 
 class DeleteRecordsTopic(Structure):
@@ -38,11 +67,18 @@ class DeleteRecordsRequest(Message):
 
 
 class ErasureStatus(Structure):
-    """`record_count` is the number of rewritten records. While it is `STILL_RUNNING`, repeat the request."""
+    """`record_count` is the number of changed records. While it is `STILL_RUNNING`, repeat the request.
+
+    A search for copies sets `has_originals` if the range has a record, of any key, that is not a retry or a letter.
+    `reached_offset` is the progress of a running erasure or search by key.
+    """
 
     record_count: Int64 = STILL_RUNNING
     is_cluster: Bool = False
     error_message: String | None = None
+    matches: Annotated[tuple[KeyMatch, ...], Field("2+", tag=0)] = ()
+    has_originals: Annotated[Bool, Field("2+", tag=1)] = False
+    reached_offset: Annotated[Int64, Field("2+", tag=2)] = 0
 
 
 class DeleteRecordsPartitionResult(Structure):
