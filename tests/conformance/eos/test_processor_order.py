@@ -1,4 +1,4 @@
-"""A processor with several topics handles a backlog oldest first, and that order never stalls it."""
+"""A processor with several topics handles a backlog oldest first, and says what that order waits for."""
 
 import sqlite3
 import time
@@ -10,7 +10,7 @@ from confluent_kafka import KafkaError, KafkaException, Producer
 from exactlog.eos.processing import serial_dispatch
 from exactlog.eos.processing.input import merge
 from exactlog.eos.processing.input.assignment import Assignment
-from exactlog.eos.processing.order import ends, oldest_first, retry_waits
+from exactlog.eos.processing.order import ends
 from exactlog.eos.processing.positions.tracker import PositionTracker
 from exactlog.eos.runtime.admin import TopicAdmin
 from tests.conformance.eos import processors
@@ -162,22 +162,26 @@ def test_all_topics_wait_for_the_database(log, tmp_path, caplog):
     assert list(dict.fromkeys(log.times())) == times
 
 
-def test_other_topics_overtake_an_outage_and_the_order_then_recovers(log, start):
-    write_month(log)
+@pytest.mark.parametrize("options", [{"wait_on": ConnectionError}, {"retries": 1_000}], ids=["wait_on", "retries"])
+def test_retry_in_place_holds_newer_records_of_other_topics_and_says_so(log, start, caplog, options):
+    times, attempts, is_down = write_month(log), [], True
+    log.write_live("prices")
 
-    def fail(topic, _at_ms):
-        if topic == "usage":
+    def fail(topic, at_ms):
+        if topic == "usage" and is_down:
+            attempts.append(at_ms)
             raise ConnectionError
 
     log.before = fail
-    start(**log.options, wait_on=ConnectionError)
-    log.wait(70)
-    log.write("prices", [701 * HOUR_MS])
-    log.wait(71)
-    log.before = lambda _topic, at_ms: at_ms or log.write("prices", [702 * HOUR_MS])
+    running = start(**log.options | options)
+    wait_until(lambda: len(attempts) >= 4)
+    assert log.times() == [1]
+    for text in (running.status().waiting_for, caplog.text):
+        assert all(each in text for each in ("offset 0 of usage-0", "retry_delays_s", "second group"))
+    is_down = False
 
-    log.wait(772)
-    assert log.times()[71:] == [*range(0, 700 * HOUR_MS, HOUR_MS), 702 * HOUR_MS]
+    log.wait(771)
+    assert log.times()[1:-1] == [0, *times[2:]]
 
 
 @pytest.fixture
@@ -195,8 +199,7 @@ def bad(log):
 
 
 @pytest.mark.parametrize("has_database", [False, True])
-def test_bad_records_do_not_let_other_topics_overtake_their_backlog(log, bad, monkeypatch, tmp_path, has_database):
-    monkeypatch.setattr(retry_waits, "WAIT_S_MAX", TIMEOUT_S * 10)
+def test_bad_records_do_not_let_other_topics_overtake_their_backlog(log, bad, tmp_path, has_database):
     times = write_month(log)
     bad |= {5 * HOUR_MS, 300 * HOUR_MS + 1, 400 * HOUR_MS}
 
@@ -215,63 +218,64 @@ def test_retry_gets_the_record_that_it_needs_from_a_fast_clock(log):
     assert log.times() == [30_000, 0, HOUR_MS]
 
 
-def test_live_record_does_not_wait_for_a_retry_in_a_backlog(log, bad, start, monkeypatch):
-    monkeypatch.setattr(retry_waits, "WAIT_S_MAX", TIMEOUT_S * 10)
+def test_record_in_a_retry_topic_holds_nothing(log, bad):
+    times = write_month(log)
     bad.add(0)
+
+    log.run(retry_delays_s=[3_600])
+
+    assert log.times() == times[1:]
+
+
+def test_retry_in_place_does_not_hold_a_retry_topic(log, start):
+    def fail(topic, _at_ms):
+        if topic == "usage":
+            is_held.set()
+            raise ConnectionError
+        if not is_held.is_set():
+            raise ValueError
+
+    is_held, log.before = Event(), fail
+    log.write("prices", [-HOUR_MS])
     log.write("usage", [0])
-    log.write_live("prices")
 
-    start(**log.options, retries=1_000)
-
-    log.wait(1)
-
-
-@pytest.mark.parametrize("retries", [2, 1_000])
-def test_partition_that_keeps_failing_is_overtaken(log, bad, start, monkeypatch, retries):
-    monkeypatch.setattr(retry_waits, "WAIT_S_MAX", 0.5)
-    bad.update(range(5_000))
-    log.write("usage", range(5_000))
-    log.write("prices", [HOUR_MS])
-
-    start(**log.options, retries=retries)
+    start(**log.options, wait_on=ConnectionError, retry_delays_s=[0.5] * 5)
 
     log.wait(1)
+    assert log.calls == [("prices", -HOUR_MS)]
 
 
-@pytest.mark.slow
-def test_each_minute_of_a_backlog_may_wait_for_retries_again(log, bad, monkeypatch):
-    monkeypatch.setattr(retry_waits, "WAIT_S_MAX", 1.5)
-    bad.update(range(0, 16 * HOUR_MS, 2 * HOUR_MS))
-    log.write("usage", range(0, 16 * HOUR_MS, HOUR_MS))
-    log.write("prices", [DAY_MS])
+def test_new_group_first_takes_the_records_that_are_compacted(broker):
+    broker.create_topic("customers", config={"cleanup.policy": "compact", "max.compaction.lag.ms": 60_000})
+    for address in ("old", "new"):
+        broker.clock.advance_ms(HOUR_MS)
+        broker.produce("customers", address, key="ada")
+    wait_until(lambda: broker.clock.advance_ms(HOUR_MS) or len(broker.records("customers")) == 1)
+    broker.produce("customers", "newest", key="ada")
+    seen = []
 
-    log.run()
+    options = {"topics": ["orders", "customers"], "clock": broker.clock}
+    processor(broker, lambda record, _: seen.append(record.value()), **options).run(follow=False)
 
-    assert log.calls[-1] == ("prices", DAY_MS)
+    assert seen == [b"new", *processors.ORDERS, b"newest"]
 
 
-def test_outage_of_the_handler_does_not_hold_a_backlog(log, bad, start, monkeypatch):
-    monkeypatch.setattr(retry_waits, "WAIT_S_MAX", TIMEOUT_S * 10)
-    bad.add(0)
+def test_pattern_begins_to_merge_when_it_selects_a_second_topic(broker, log, start):
+    is_called, is_written = Event(), Event()
+    start(log.handle, {"topic.metadata.refresh.interval.ms": 200}, topics=["^(usage|refunds)$"])
     log.write("usage", [0])
-    log.write("prices", [HOUR_MS])
-
-    start(**log.options, wait_on=ValueError)
-
     log.wait(1)
+    broker.create_topic("refunds")
+    log.before = lambda *_: is_called.set() or is_written.wait(TIMEOUT_S)
+    log.write("refunds", [1])
+    assert is_called.wait(TIMEOUT_S)
 
+    log.write("usage", range(2, 200, 2))
+    log.write("refunds", range(3, 200, 2))
+    is_written.set()
 
-def test_retry_in_an_added_topic_does_not_hold_the_others(log, bad, start, monkeypatch):
-    monkeypatch.setattr(retry_waits, "WAIT_S_MAX", TIMEOUT_S * 10)
-    log.write("prices", [DAY_MS])
-    log.run(topics=["prices"])
-    bad.add(0)
-    log.write("usage", range(100))
-    log.write("prices", range(DAY_MS + 1, DAY_MS + 100))
-
-    start(**log.options, retries=1_000)
-
-    log.wait(100)
+    log.wait(200)
+    assert log.times() == list(range(200))
 
 
 def test_slow_failures_leave_time_to_newer_records(broker, log, start, monkeypatch):
@@ -439,22 +443,28 @@ def test_order_holds_if_the_ends_cannot_be_listed(log, monkeypatch):
     assert log.times() == times
 
 
-def test_live_records_cause_no_request_for_the_ends(log, start, monkeypatch):
-    monkeypatch.setattr(oldest_first, "_LIVE_MS", TIMEOUT_S * 1000)
-    start(**log.options)
+def test_live_record_waits_for_an_older_one_that_is_not_fetched_yet(log, start, monkeypatch):
+    monkeypatch.setattr(ends, "_STATUS_AFTER_S", 0)
+    running = start(**log.options)
     log.write_live("usage")
     log.wait(1)
-    monkeypatch.delattr(TopicAdmin, "stable_ends")
+    stable_ends = TopicAdmin.stable_ends
+    monkeypatch.setattr(TopicAdmin, "stable_ends", lambda *given: stable_ends(*given) | {("prices", 0): 1})
 
-    for count, topic in enumerate(TOPICS * 2, 2):
-        log.write_live(topic)
-        log.wait(count)
+    log.write_live("usage")
+    wait_until(lambda: "partition prices-0" in (running.status().waiting_for or ""))
+    assert len(log.calls) == 1
+    log.write("prices", [0])
+
+    log.wait(3)
+    assert log.calls[1] == ("prices", 0)
 
 
 @pytest.mark.parametrize(
     "options",
     [
         {"topics": ["usage"]},
+        {"topics": ["^usa.*"]},
         {"delays_s": {"prices": 1}},
         {"concurrency": 2},
         {"handle": None, "handle_batch": lambda *_: None},

@@ -1,5 +1,7 @@
 """The changing state that a `Processor` shares with its current run."""
 
+import zlib
+from collections.abc import Iterable
 from time import sleep
 from typing import Final
 
@@ -9,6 +11,7 @@ from exactlog.eos.processing.monitoring.metrics import ProcessorMetrics
 from exactlog.eos.processing.options import ProcessorOptions
 from exactlog.eos.processing.records import Record
 from exactlog.eos.runtime.certificates import CertificateWatch
+from exactlog.eos.runtime.settings import selects
 from exactlog.eos.runtime.status import WaitReasons
 
 _PAUSE_STEP_S: Final = 0.1
@@ -19,6 +22,7 @@ class ProcessorJob:
 
     Attributes:
         retry_topics: the group's retry topics in order, as of the run's start. They include those of removed steps.
+        undelayed_topics: the named topics without a delay, and those that a pattern is known to select.
         earlier_letters: the records to skip, as of the last read of the database's positions.
         accepts_loss: the run's `accept_loss`.
         may_refill: the run's `refill`.
@@ -35,6 +39,9 @@ class ProcessorJob:
         self.metrics = ProcessorMetrics(options.group, self.waits)
         self.list_limits = ListLimits(options.batch_records_max)
         self.retry_topics: list[str] = []
+        self.has_pattern = any(each.startswith("^") for each in options.topics)
+        self.undelayed_topics: set[str] = set()
+        self.note_topics(each for each in options.topics if not each.startswith("^"))
         self.earlier_letters: EarlierLetters = {}
         self.accepts_loss = False
         self.may_refill = False
@@ -46,6 +53,24 @@ class ProcessorJob:
     def topics(self) -> list[str]:
         """The subscriptions: the user's, and then the group's retry topics."""
         return [*(each for each in self.options.topics if each not in self.retry_topics), *self.retry_topics]
+
+    @property
+    def is_merged(self) -> bool:
+        """Whether the oldest record goes first. That would shrink lists to one record, and concurrent calls overlap."""
+        return len(self.undelayed_topics) > 1 and not self.options.takes_lists and self.options.concurrency == 1
+
+    @property
+    def standby_mark(self) -> str:
+        """The end of the consumer's client id if the worker may have to stand by, or else empty."""
+        if self.options.database is None or not (self.is_merged or self.has_pattern):
+            return ""
+        return f"-merges-{zlib.crc32(' '.join(sorted(set(self.options.topics))).encode()):08x}"
+
+    def note_topics(self, names: Iterable[str]) -> None:
+        """Add the selected ones to `undelayed_topics`."""
+        topics, delays = self.options.topics, self.options.delays
+        selected = (name for name in names if any(selects(each, name) for each in topics))
+        self.undelayed_topics.update(name for name in selected if delays.delay_ms(name) is None)
 
     def pause(self, seconds: float) -> None:
         """Sleep, but only until a stop."""

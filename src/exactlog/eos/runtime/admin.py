@@ -209,6 +209,16 @@ class TopicAdmin:
             return GroupPhase.MIXED
         return GroupPhase.CLASSIC_STABLE if found.state.name == "STABLE" else GroupPhase.CLASSIC_REBALANCING
 
+    def describe_group(self, group: str) -> Any:
+        """Describe a group, or return None if it is missing or denied. A member's hidden topic can cause a denial."""
+        request = self._connected().describe_consumer_groups([group], request_timeout=_TIMEOUT_S_MAX)[group]
+        try:
+            return self._coordinator_result(request)
+        except KafkaException as error:
+            if not error.args[0].name().endswith(("GROUP_ID_NOT_FOUND", "AUTHORIZATION_FAILED")):
+                raise
+            return None
+
     def assigned_topics(self, group: str) -> set[str] | None:
         """Return the topics of which some member has a partition, or None unless the group is classic and stable."""
         found = self._classic_group(group)
@@ -241,14 +251,13 @@ class TopicAdmin:
 
     def _classic_group(self, group: str) -> Any:
         """Describe a group. Return None if that fails, or if it has a member of the consumer protocol."""
-        request = self._connected().describe_consumer_groups([group], request_timeout=_TIMEOUT_S_MAX)[group]
         try:
-            found = self._coordinator_result(request)
-        except KafkaException as error:  # a mixed group is denied if another member reads a hidden topic
+            found = self.describe_group(group)
+        except KafkaException as error:
             _logger.info("The processor cannot describe group %s: %s", group, error.args[0].str())
             return None
         # An old librdkafka reports no type, and sees no members in a group of the consumer protocol.
-        is_mixed = not found.members or (hasattr(found, "type") and found.type.name == "CONSUMER")
+        is_mixed = found is None or not found.members or (hasattr(found, "type") and found.type.name == "CONSUMER")
         return None if is_mixed else found
 
     def _create_for_failures(self, topic: str, configs: Mapping[str, str]) -> None:

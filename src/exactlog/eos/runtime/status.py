@@ -23,7 +23,7 @@ class ProcessorStatus:
     Attributes:
         is_running: whether a run is in progress. A processor that waits is still running.
         waiting_for: describes the outage, the retry or the handler call of over five seconds that delays it, or the
-            cause for which a delayed record is over five seconds late. Otherwise it is None.
+            cause for which a delayed record is over five seconds late. A standby says that it is one. Otherwise None.
         error: the exception that ended the last run, or None.
         is_stuck: whether the oldest running call of the handler has outlasted `max.poll.interval.ms`.
         stalled_s: how long it has had work and committed none. It is 0 until that has lasted for five minutes, or for
@@ -55,12 +55,14 @@ class WaitReasons:
     Attributes:
         worker: the subject of the log's lines, such as "The processor of group billing".
         stall: reports a delay for which the run logs no reason.
+        standby: says that the worker stands by, which is not a failure either.
         overdue: the first delayed record. It is not among the reasons, because its wait is not a failure.
     """
 
     def __init__(self, worker: str) -> None:
         self.stall = StallWatch()
         self.overdue: Overdue | None = None
+        self.standby: str | None = None
         self.worker = worker
         self._reasons: dict[Hashable, str] = {}
         self._ended_at = 0.0

@@ -79,9 +79,10 @@ class ClientPair:
         self._input_topic = job.topics[0]
         self._transaction_expires_at = inf
         job.certificates.note_new_clients()
+        marked = {"client.id": f"{settings.consumer.get('client.id', 'rdkafka')}{job.standby_mark}"}
         try:
             self.producer = OutputProducer(settings.producer, job.certificates, is_traced=job.options.is_traced)
-            self.consumer: Any = new_consumer(job, job.certificates.watching(settings.consumer))
+            self.consumer: Any = new_consumer(job, job.certificates.watching(settings.consumer | marked))
         except KafkaException as error:
             raise ConfigError(f"confluent-kafka rejects the settings: {error.args[0].str()}") from error
         self._reports = self.producer.reports

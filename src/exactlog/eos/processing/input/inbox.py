@@ -20,7 +20,7 @@ class Inbox(Protocol):
     def ready(self, count: int) -> list[PendingRecord]:
         """Return the next records in order. They begin with the first unhandled record of their partition."""
 
-    def note_failure(self, pending: PendingRecord, seconds: float, *, is_outage: bool) -> None:
+    def note_failure(self, seconds: float) -> None:
         """Call this when a record is held for a retry, with the duration of the calls that ended in its failure."""
 
     def hold_for_database(self, first: PendingRecord, reason: str) -> None:
@@ -51,7 +51,7 @@ class FetchOrder:
     def ready(self, count: int) -> list[PendingRecord]:
         return self._find_ready()[:count]
 
-    def note_failure(self, pending: PendingRecord, seconds: float, *, is_outage: bool) -> None:
+    def note_failure(self, seconds: float) -> None:
         """Do nothing, because a released record queues behind the ready ones."""
 
     def hold_for_database(self, first: PendingRecord, reason: str) -> None:  # noqa: ARG002  each partition has a retry

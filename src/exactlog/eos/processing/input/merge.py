@@ -10,6 +10,9 @@ fetched.
 
 A record from a fast clock would hold back the records behind it, and other partitions would overtake those. So if a few
 records are followed by a greater number of older ones, the few are merged at the time of their successors.
+
+Compaction keeps only a key's last value, which can be newer than the records that need an earlier one. So the records
+that were compacted before the group began go first.
 """
 
 from collections.abc import Callable, Collection, Iterable
@@ -53,7 +56,9 @@ class TimeMerge:
         for pending in assignment.poll(timeout_s, messages_max):
             partition = pending.partition
             pending.time_ms = time_ms = time_of(pending.record)
-            if time_ms >= partition.peak_ms:
+            if partition.last_polled_offset < partition.compacted_end:
+                pending.time_ms = 0
+            elif time_ms >= partition.peak_ms:
                 partition.peak_ms = time_ms
             elif time_ms < partition.peak_ms - _JITTER_MS and self._delays.delay_ms(partition.key[0]) is None:
                 _correct_fast_clock(partition)

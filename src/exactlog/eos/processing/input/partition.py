@@ -74,6 +74,7 @@ class PartitionState:
         calls: with concurrent calls, the order in which the unhandled records may start.
         last_turn: with concurrent calls, when it last started one, as a number that grows.
         polled_bytes: in a merge, the memory of all records that were polled.
+        compacted_end: in a merge, the offset up to which the log was compacted before the group began to read it.
         peak_ms: in a merge, the latest time among the last records.
         stable_end: in a worker's merge, the offset up to which the log was readable at the last request.
         silent_at: in a worker's merge, the offset at which the wait for its next record was given up.
@@ -98,6 +99,7 @@ class PartitionState:
     calls: CallOrder[PendingRecord] = field(default_factory=CallOrder)
     last_turn: int = 0
     polled_bytes: int = 0
+    compacted_end: int = 0
     peak_ms: int = 0
     stable_end: int | None = None
     silent_at: int | None = None

@@ -48,7 +48,7 @@ _Fetched: TypeAlias = Mapping[PartitionKey, PartitionHistory | str]
 class StartPoint(NamedTuple):
     """Where an assigned partition starts. `unsent` is stored output, and `unsaved` a start that the group lacks."""
 
-    offset: int
+    position: ReadPosition
     history: PartitionHistory
     unsent: list[Handled]
     unsaved: ReadPosition | None
@@ -118,9 +118,7 @@ class PositionTracker:
             unsent = [] if self._sql is None else self._sql.unsent(partition)
             # The start lies after the stored output. If it committed first, a crash would lose that output.
             needs_save = not unsent and groups.get(partition) != self._as_offset(position)
-            points[partition] = StartPoint(
-                position.offset, histories[partition], unsent, position if needs_save else None
-            )
+            points[partition] = StartPoint(position, histories[partition], unsent, position if needs_save else None)
         self._checked_at = monotonic()
         # The starts need no transaction of their own if a batch follows.
         has_backlog = any(position.offset < histories[each].end_offset for each, position in positions.items())
