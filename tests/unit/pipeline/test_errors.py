@@ -237,7 +237,12 @@ def test_analysis_error_keeps_only_sparks_message(text, told):
 @pytest.mark.parametrize(
     ("text", "hint"),
     [
-        ("Failed to find data source: kafka. Please deploy the application as per the guide.", "make spark-jars"),
+        (
+            "Failed to find data source: kafka. Please deploy the application as per the guide.",
+            "org.apache.spark:spark-sql-kafka-0-10_2.13:4.",
+        ),
+        ("Failed to find the data source: delta. Make sure the name is correct.", "io.delta:delta-spark_4."),
+        ("Failed to find the data source: hudi. Make sure the name is correct.", "spark.jars.packages"),
         (
             "[DATA_SOURCE_NOT_FOUND] Failed to find the data source: exactlog. Make sure the name is correct.",
             "register",

@@ -1,6 +1,6 @@
 """Reads through Spark's own Kafka source. The rows are the same, with NULL in the columns that it does not provide.
 
-It uses the Java client and needs its jars (`make spark-jars`, `session(jars=...)`). The requested ranges end at the
+It uses the Java client and needs its jars (`spark.jars.packages` or `jars=`). The requested ranges end at the
 last stable offset, so it never waits for unreadable records (SPARK-24720).
 """
 

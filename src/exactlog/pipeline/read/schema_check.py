@@ -55,7 +55,13 @@ def check_schema(schema: pa.Schema, columns: Sequence[Column] = COLUMNS) -> tupl
 
 
 def require_nullable(field: pa.Field) -> None:
-    """Raise `ValueSchemaError` if a field of the value, or a part of it, is declared NOT NULL."""
+    """Raise `ValueSchemaError` if a field of the value, or a part of it, is a VARIANT or is declared NOT NULL."""
+    # Spark passes a VARIANT as a struct of two required parts, of which one has this mark.
+    if pa.types.is_struct(field.type) and any(b"variant" in (part.metadata or {}) for part in field.type):
+        raise ValueSchemaError(
+            f"field {field.name} of the value schema has the unsupported type VARIANT",
+            hint="Declare it as STRING, which holds its JSON text, and convert that with try_parse_json.",
+        )
     if not field.nullable:
         raise ValueSchemaError(
             "the value schema declares a field NOT NULL, but a field is NULL if a value lacks it",

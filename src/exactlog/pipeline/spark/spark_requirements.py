@@ -21,7 +21,11 @@ _JAVA_WITHOUT_SUBJECT: Final = 24
 _SPARKS_THAT_NEED_SUBJECT: Final = ("4.0.", "4.1.")
 """Their Hadoop library calls `Subject.getSubject` to open a file system, which always fails from Java 24 on."""
 
-_JAVA_HINT: Final = f"Install JDK {JAVA_MIN} or later, or point JAVA_HOME to one."
+_JAVA_WITHOUT_CLEANER: Final = 26
+_SPARKS_THAT_NEED_CLEANER: Final = (*_SPARKS_THAT_NEED_SUBJECT, "4.2.")
+"""They load `jdk.internal.ref.Cleaner` at startup, which Java 26 has removed."""
+
+_JAVA_HINT: Final = f"Install JDK {JAVA_MIN}, 21 or 25, or point JAVA_HOME to one."
 
 CLUSTER_PORT_DEFAULT: Final = 7077
 CONNECT_TIMEOUT_S: Final = 5.0
@@ -109,6 +113,11 @@ def require_java(spark_version: str = "") -> None:
     found = java_version(program)
     if found < JAVA_MIN:
         raise JavaMissingError(f"{program} is Java {found}; Spark needs Java {JAVA_MIN} or later", hint=_JAVA_HINT)
+    if found >= _JAVA_WITHOUT_CLEANER and spark_version.startswith(_SPARKS_THAT_NEED_CLEANER):
+        raise JavaMissingError(
+            f"{program} is Java {found}, on which Spark {spark_version} cannot start",
+            hint="Install JDK 21, or with PySpark 4.2 also 25, and point JAVA_HOME to it.",
+        )
     if found >= _JAVA_WITHOUT_SUBJECT and spark_version.startswith(_SPARKS_THAT_NEED_SUBJECT):
         raise JavaMissingError(
             f"{program} is Java {found}, on which Spark {spark_version} cannot open a file",
@@ -148,7 +157,7 @@ def require_jars(jars: Iterable[str | Path]) -> None:
         if "://" not in path and not Path(path).is_file():
             raise JarMissingError(
                 f"there is no jar {path}",
-                hint="In a checkout, make spark-jars fetches the connector of Kafka into .cache/spark-jars.",
+                hint="Correct the path, or let Spark download the connector with the setting spark.jars.packages.",
             )
 
 

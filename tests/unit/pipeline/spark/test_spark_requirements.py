@@ -70,7 +70,18 @@ def test_java_that_is_too_new_for_this_spark_is_rejected(java_that_says, monkeyp
     assert "JDK 17 or 21" in raised.value.hint
 
 
-@pytest.mark.parametrize(("spark", "java"), [("4.1.4", 21), ("4.2.0", 17), ("4.2.0", 25), ("4.10.0", 25)])
+@pytest.mark.parametrize(("spark", "java"), [("4.2.0", 26), ("4.2.1", 27), ("4.1.4", 26)])
+def test_java_without_a_class_that_this_spark_loads_is_rejected(java_that_says, spark, java):
+    java_that_says(f'openjdk version "{java}"')
+
+    with pytest.raises(JavaMissingError, match=f"Java {java}.*Spark {spark} cannot start") as raised:
+        require_java(spark)
+    assert "JDK 21" in raised.value.hint
+
+
+@pytest.mark.parametrize(
+    ("spark", "java"), [("4.3.0", 26), ("4.1.4", 21), ("4.2.0", 17), ("4.2.0", 25), ("4.10.0", 25)]
+)
 def test_java_that_this_spark_supports_is_accepted(java_that_says, spark, java):
     java_that_says(f'openjdk version "{java}"')
 
@@ -150,7 +161,7 @@ def test_missing_jar_is_named(tmp_path):
     require_jars([jar, f"file://{jar}", "hdfs://host/far.jar"])
     with pytest.raises(JarMissingError, match="/nowhere/connector") as raised:
         require_jars([jar, "/nowhere/connector.jar"])
-    assert "make spark-jars" in raised.value.hint
+    assert "spark.jars.packages" in raised.value.hint
 
 
 def test_unreachable_master_is_reported():
