@@ -289,3 +289,26 @@ def test_read_stream_and_transformed_export_mark_another_spelling(spark, broker,
     )
 
     assert (report.rows, report.corrupt) == (2, 1)
+
+
+def test_field_of_some_records_fails_only_the_queries_of_its_view_and_a_new_stream(spark, broker, tmp_path):
+    def run_stream(checkpoint):
+        rows = spark.readStream.format("exactlog").load(**options, valueSchema="infer", startingOffsets="earliest")
+        writer = rows.writeStream.format("noop").trigger(availableNow=True)
+        (query := writer.start(checkpointLocation=str(tmp_path / checkpoint))).awaitTermination()
+        return sum(each["numInputRows"] for each in query.recentProgress)
+
+    options = {"bootstrap": broker.bootstrap_servers, "topics": "orders"}
+    broker.produce("shops", {"key": "north"})
+    produce(broker, {"n": 1})
+    assert run_stream("old") == 1
+    produce(broker, {"n": 2, "key": "test"})
+
+    register_tables(spark, bootstrap=broker.bootstrap_servers, value_schema="infer")
+
+    assert spark.sql("SELECT key FROM shops").first()[0] == "north"
+    with pytest.raises(Exception, match="only some values have the field key"):
+        spark.sql("SELECT key FROM orders").collect()
+    assert run_stream("old") == 1
+    with pytest.raises(Exception, match="only some values have the field key"):
+        run_stream("new")

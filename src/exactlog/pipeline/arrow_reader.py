@@ -83,7 +83,7 @@ def read_arrow(
     import pyarrow as pa  # noqa: PLC0415  optional dependency
 
     from exactlog.pipeline.read.batch_scan import BatchScan  # noqa: PLC0415  these need Arrow
-    from exactlog.pipeline.read.row_layout import ColumnPlan, RowLayout, default_schema, registry_plan  # noqa: PLC0415
+    from exactlog.pipeline.read.row_layout import RowLayout, plan_columns  # noqa: PLC0415
     from exactlog.pipeline.typed.ddl import parse_fields  # noqa: PLC0415
 
     stated = ValueFormat(**value_format)
@@ -107,9 +107,9 @@ def read_arrow(
     given |= options_of_wait(wait_for_transactions)
     with naming_options(_OWN_WORDS):
         options = parse_read_options(options_of_log(path, bootstrap, topics) | given | stated.options())
-        plan = ColumnPlan(registry_plan(options))
         try:
-            available = pa.schema(parse_fields(default_schema(options, plan.registry, is_batch=True)))
+            ddl, plan = plan_columns(options, is_batch=True)
+            available = pa.schema(parse_fields(ddl))
         except ValueSchemaError as error:
             if not (fields and is_untyped):
                 raise
