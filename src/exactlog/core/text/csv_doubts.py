@@ -1,23 +1,23 @@
 """Distinguishes the rows of a CSV table from the lines around it: totals, notes and units.
 
-A flag applies to every file of a load, although its user has looked at only one. So a flag leaves a line out only if
-the line differs from the rows. The evidence is in the *figure columns*, which hold only numbers and dates: a row has a
-figure there, and a note or a label does not. `--doubtful-rows force-skip` overrides that check.
+These rules are guesses, so they only stop a read. A row is left out only if it matches a pattern of the user's. The
+evidence is in the *figure columns*, which hold only numbers and dates: a row has a figure there, and a note does not.
 """
 
 import re
-from collections.abc import Iterable, Sequence
-from typing import Final, NamedTuple
+import shlex
+from collections.abc import Collection, Iterable, Sequence
+from typing import Final
 
 FIGURE: Final = re.compile(r" *[-+(]?[$€£]?\.?[0-9][-+0-9.,:/' TZeE]*[%)$€£]? *")
 """A number, a date or a time. Arrow matches it too, so it must be valid in RE2."""
 MISSING: Final = re.compile(r"\s*(|[-.?*]+|#?n/?a|nan|null|none|\\n|-?inf)\s*", re.IGNORECASE)
-FORCE_SKIP: Final = "--doubtful-rows force-skip"
+TOTAL: Final = "a total"
+NOTE: Final = "a note"
 
 _TOTAL: Final = re.compile(r"\s*((grand |sub)?totals?|(zwischen|gesamt)?summe|gesamt(ergebnis)?):?\s*", re.IGNORECASE)
 _STATISTIC: Final = re.compile(r"\s*(sum|average|avg|mean|median|count|min(imum)?|max(imum)?):?\s*", re.IGNORECASE)
 """These words are also names and units, so they label a total only with other evidence."""
-_FIRST_NAMES: Final = ("Max", "Min")
 _NOTE: Final = re.compile(r"\s*(note|source)s?:", re.IGNORECASE)
 KEYWORD: Final = re.compile(f"{_TOTAL.pattern}$|{_NOTE.pattern}", re.IGNORECASE)
 _PHRASE: Final = re.compile(r"[^\W\d_]\S?\s+\S")
@@ -29,17 +29,8 @@ _NEAR_FIGURE: Final = re.compile(r"\s*(?!1/[^\W\d])[^\w\s]*[0-9]\S*\s*")
 """A value such as `12a` or `<0.5`, but not the unit `1/s`."""
 _CODE: Final = re.compile(r"[^\s0-9]*[0-9]\S*")
 """One word with a digit, such as `A17`. A list of ids that are mostly numbers can end with one."""
-
-
-class Doubt(NamedTuple):
-    """The apparent kind of a row. If that is not clear, the row may be data, so `skip` does not leave it out.
-
-    A doubt that `must_close` the table is withdrawn if a row follows.
-    """
-
-    kind: str
-    is_clear: bool = True
-    must_close: bool = False
+_SYNTAX: Final = re.compile(r"[\\.^$*+?{}\[\]|()]|^-")
+_PATTERN_TEXT_MAX: Final = 2_000
 
 
 class FigureColumns:
@@ -103,41 +94,34 @@ def is_blank(cells: Sequence[str]) -> bool:
     return not "".join(cells).strip()
 
 
-def has_keyword(cells: Sequence[str]) -> bool:
-    """Return whether the first filled cell is the label of a total or a note."""
-    return KEYWORD.match(cells[0].strip() or next(filter(str.strip, cells), "")) is not None
+def labelled_doubt(cells: Sequence[str], above: Collection[str]) -> str | None:
+    """Recognize the label of a total, or a note that a spreadsheet has padded to the table's width.
 
-
-def labelled_doubt(
-    cells: Sequence[str], figures: FigureColumns, *, is_set_apart: bool, is_below_total: bool = False
-) -> Doubt | None:
-    """Recognize a total, or a note that a spreadsheet has padded to the table's width.
-
-    A row of data can have only its first cell too, so such a note must follow a blank row or begin with a label.
+    A row of data can have only its first cell too, so such a note must begin with a label, or follow a blank row or
+    another note. `above` then has `NOTE`, and below a total it has `TOTAL`.
     """
     if len(cells) > 1 and is_blank(cells[1:]):
-        return Doubt("a note") if _NOTE.match(cells[0]) or (is_set_apart and _PHRASE.search(cells[0])) else None
+        return NOTE if _NOTE.match(cells[0]) or (NOTE in above and _PHRASE.search(cells[0])) else None
     label, *others = list(filter(str.strip, cells)) or [""]
-    is_total = _TOTAL.fullmatch(label) or (is_below_total and _STATISTIC.fullmatch(label))
-    if is_total and any(map(_DIGIT.search, others)):  # Total is also the name of a company.
-        is_below_figures = 0 in figures and bool(cells[0].strip())
-        has_word = any(_LETTER.search(cell) and _is_text(cell) for cell in others)
-        return Doubt("a total", is_clear=is_below_figures or not has_word, must_close=label.strip() in _FIRST_NAMES)
-    return None
+    is_total = _TOTAL.fullmatch(label) or (TOTAL in above and _STATISTIC.fullmatch(label))
+    return TOTAL if is_total and any(map(_DIGIT.search, others)) else None
 
 
-def closing_doubt(cells: Sequence[str], figures: FigureColumns) -> Doubt | None:
+def has_name(cells: Sequence[str], figures: FigureColumns) -> bool:
+    """Return whether the label of a total may be a name, because a word follows it, as in `Total,Paris,5`."""
+    _, *others = filter(str.strip, cells)
+    return not (0 in figures and cells[0].strip()) and any(_LETTER.search(cell) and _is_text(cell) for cell in others)
+
+
+def closing_doubt(cells: Sequence[str], figures: FigureColumns) -> str | None:
     """Recognize a note or a total by a first cell that is unlike those above. It is one only if no row follows."""
-    if not may_close(cells, figures):
+    if is_blank(cells) or not may_close(cells, figures):
         return None
     if not cells[0].strip():
-        return Doubt("a total", is_clear=False) if figures.has_rows else None
-    if 0 not in figures or not _is_text(cells[0]):
+        return TOTAL if figures.has_rows else None
+    if 0 not in figures or not _is_text(cells[0]) or (len(cells) == 1 and _CODE.fullmatch(cells[0].strip())):
         return None
-    if is_blank(cells[1:]):
-        is_code = _CODE.fullmatch(cells[0].strip())
-        return None if is_code and len(cells) == 1 else Doubt("a note", is_clear=not is_code)
-    return Doubt("a total", is_clear=bool(_STATISTIC.fullmatch(cells[0])))
+    return NOTE if is_blank(cells[1:]) else TOTAL
 
 
 def may_close(cells: Sequence[str], figures: FigureColumns) -> bool:
@@ -157,14 +141,19 @@ def may_close(cells: Sequence[str], figures: FigureColumns) -> bool:
     return all(FIGURE.fullmatch(cell.strip(_AROUND_AMOUNT)) for cell in filled)
 
 
-def units_doubt(cells: Sequence[str], data: Sequence[Sequence[str]]) -> Doubt:
-    """Judge a first row that has words above numbers. One word beside a name can be an odd value."""
-    figures = FigureColumns(range(len(cells)), data)
-    words = {column: cell.strip() for column, cell in enumerate(cells) if not MISSING.fullmatch(cell)}
-    units = {word for column, word in words.items() if column in figures}
-    has_value = any(FIGURE.fullmatch(word) or _NEAR_FIGURE.fullmatch(word) for word in words.values())
-    is_clear = not has_value and (len(units) > 1 or all(column in figures for column in words))
-    return Doubt("units or a second header", is_clear)
+def skip_flag(text: str, separator: str, *, is_like_rows: bool = False) -> str:
+    """Return the flag that leaves out a row, quoted for a shell. Its pattern also fits other figures.
+
+    Args:
+        is_like_rows: whether only its figures may tell the row from the data. The pattern then fits no others.
+    """
+    text, parts = text.removesuffix("\n"), []
+    for index, part in enumerate(text[:_PATTERN_TEXT_MAX].split('"')):
+        marks = ".," if index % 2 else ".,".replace(separator, "")  # A figure must not reach into the next cell.
+        pieces = [part] if is_like_rows else re.split(rf"(?<!\w)-?[0-9]+(?:[{marks}][0-9]+)*(?!\w)", part)
+        parts.append(f"-?[0-9{marks}]+".join(_SYNTAX.sub(r"\\\g<0>", piece) for piece in pieces))
+    pattern = "".join(each if each.isprintable() else ascii(each)[1:-1] for each in '"'.join(parts))
+    return "--skip-matching " + shlex.quote(pattern + ("(?s:.*)" if len(text) > _PATTERN_TEXT_MAX else ""))
 
 
 def _is_text(cell: str) -> bool:

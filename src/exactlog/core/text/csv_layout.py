@@ -11,18 +11,17 @@ import shlex
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from itertools import islice
-from typing import Final, Literal, TypeAlias
+from typing import Final, Literal
 
 from msgspec import Struct
 
-from exactlog.core.text.csv_doubts import FIGURE, FORCE_SKIP, MISSING, Doubt, FigureColumns, is_blank, units_doubt
-from exactlog.core.text.csv_quotes import Quoting, cell_reader
+from exactlog.core.text.csv_doubts import FIGURE, MISSING, FigureColumns, is_blank, skip_flag
+from exactlog.core.text.csv_quotes import Quoting, Row, split_rows
 from exactlog.core.text.decoding import InputError
-
-DoubtfulRows: TypeAlias = Literal["skip", "keep", "force-skip"]
 
 SEPARATORS: Final = "\t;,|"
 LAYOUT_HINT: Final = "If the header or the separator was not recognized, set --skip-lines or --separator."
+_SPLIT_HINT: Final = "If the lines above it are rows, split the file there."
 _SAMPLE_ROWS: Final = 200
 _ONE_COLUMN_ROWS: Final = 3
 _DOUBTFUL_ROWS: Final = 10
@@ -45,11 +44,11 @@ class CsvOptions(Struct, frozen=True, kw_only=True):
     Attributes:
         skip_lines: the number of lines above the header, or with `columns`, above the first row.
         allows_short_rows: whether a row's missing last cells are empty. A cut file looks the same.
-        allows_duplicate_columns: whether the second column called `name` becomes `name_2`.
+        allows_duplicate_columns: whether the second column called `name` becomes `name_2` without a message.
         columns: the names of the columns, if the file has no header.
         skip_footer: the number of lines below the table, without the empty ones at the end.
-        doubtful_rows: what to do with a row that looks like totals, units or a note. None rejects it. `skip`
-            rejects one that may be data, as `skip_lines` and `skip_footer` do, and `force-skip` turns those checks off.
+        doubtful_rows: `keep` reads a row that looks like totals, units or a note as data. None rejects it.
+        skip_matching: the patterns of the rows to leave out.
     """
 
     separator: str | None = None
@@ -59,7 +58,12 @@ class CsvOptions(Struct, frozen=True, kw_only=True):
     columns: tuple[str, ...] = ()
     quoting: Quoting | None = None
     skip_footer: int = 0
-    doubtful_rows: DoubtfulRows | None = None
+    doubtful_rows: Literal["keep"] | None = None
+    skip_matching: tuple[str, ...] = ()
+
+    def skips(self, text: str) -> bool:
+        """Return whether a pattern matches the whole text of a row."""
+        return any(re.fullmatch(pattern, text.removesuffix("\n")) for pattern in self.skip_matching)
 
 
 class CsvLayout(Struct, frozen=True):
@@ -71,7 +75,7 @@ class CsvLayout(Struct, frozen=True):
         has_spaces: whether a space follows each separator.
         header: the names as a repeat of the header has them. In `columns`, a repeated name has a suffix.
         has_header: whether the first line has the names. Otherwise the user has stated them.
-        units: the lines below the header that look like units or a second header, by number.
+        units: what the lines below the header look like, by number, if they may be units or a second header.
         width_hint: the likely reason why rows have another width, if the first rows show one.
     """
 
@@ -81,28 +85,8 @@ class CsvLayout(Struct, frozen=True):
     has_spaces: bool
     header: tuple[str, ...]
     has_header: bool = True
-    units: dict[int, Doubt] = {}
+    units: dict[int, str] = {}
     width_hint: str | None = None
-
-
-class _Row(Struct, frozen=True):
-    line: int
-    cells: list[str]
-
-    @property
-    def extent(self) -> int:
-        """The number of cells up to the last one that is not empty."""
-        count = len(self.cells)
-        while not self.cells[count - 1].strip():
-            count -= 1
-        return count
-
-    def fits(self, width: int) -> bool:
-        return self.extent <= width <= len(self.cells)
-
-    def has_spaces(self, width: int) -> bool:
-        """Return whether a space follows each separator."""
-        return len(self.cells[:width]) > 1 and all(cell.startswith(" ") for cell in self.cells[1:width])
 
 
 def find_layout(
@@ -112,7 +96,7 @@ def find_layout(
     separator, rows = _find_table(lines, options, prefers_tabs=prefers_tabs)
     if not (is_last or (rows and (options.columns or _is_settled(rows)))):
         return None
-    if options.skip_lines and options.doubtful_rows != "force-skip":
+    if options.skip_lines:
         _reject_skipped_rows(lines[: options.skip_lines], separator, rows, options)
     if not rows:
         return None
@@ -122,14 +106,15 @@ def find_layout(
     if options.columns:
         return CsvLayout(separator, first.line, options.columns, has_spaces, options.columns, has_header=False)
     if options.skip_lines is None:
-        _reject_doubtful_header(lines, separator, rows)
+        _reject_narrower_table(list(_sample(lines[: first.line - 1], separator, 0, options)), first)
+        _reject_doubtful_header(lines, separator, rows, options)
     if width == 1 and options.separator is None:
         _reject_spaced_table(lines, options)
     names = [cell.strip().strip('"') if has_spaces else cell.strip() for cell in first.cells[:width]]
     return CsvLayout(
         separator,
         first.line,
-        _column_names(names, first.line, allows_duplicates=options.allows_duplicate_columns),
+        _column_names(names, taken=() if options.allows_duplicate_columns else names),
         has_spaces,
         tuple(names),
         units=_find_units(data),
@@ -137,7 +122,7 @@ def find_layout(
     )
 
 
-def _find_table(lines: list[str], options: CsvOptions, *, prefers_tabs: bool = False) -> tuple[str, list[_Row]]:
+def _find_table(lines: list[str], options: CsvOptions, *, prefers_tabs: bool = False) -> tuple[str, list[Row]]:
     """Return the separator, and the sampled rows from the header on."""
     stated, skipped = options.separator, options.skip_lines or 0
     if lines and (declared := _DECLARATION.fullmatch(lines[0])) and declared[1] != '"':
@@ -145,7 +130,7 @@ def _find_table(lines: list[str], options: CsvOptions, *, prefers_tabs: bool = F
     has_titles = options.skip_lines is None and not options.columns
     tables = {}
     for separator in stated or SEPARATORS:
-        rows = list(islice(_sample(lines, separator, skipped, options.quoting), _SAMPLE_ROWS))
+        rows = list(islice(_sample(lines, separator, skipped, options), _SAMPLE_ROWS))
         tables[separator] = _without_titles(rows) if has_titles else rows
     split = {separator: rows for separator, rows in tables.items() if rows and len(rows[0].cells) > 1}
     if options.columns:
@@ -160,7 +145,7 @@ def _find_table(lines: list[str], options: CsvOptions, *, prefers_tabs: bool = F
     return chosen, tables[chosen]
 
 
-def _only_separator(tables: dict[str, list[_Row]]) -> str:
+def _only_separator(tables: dict[str, list[Row]]) -> str:
     """Choose among the separators whose tables start in the same line. Raises `InputError` if two may be right."""
     whole = {each: rows for each, rows in tables.items() if not _cuts_quotes(rows[:1])}
     widths = {separator: _width(rows) for separator, rows in (whole or tables).items()}
@@ -176,22 +161,22 @@ def _only_separator(tables: dict[str, list[_Row]]) -> str:
     return widest
 
 
-def _cuts_quotes(rows: Sequence[_Row]) -> bool:
+def _cuts_quotes(rows: Sequence[Row]) -> bool:
     """Return whether a cell has half a pair of quotes, as when a wrong separator splits a quoted cell."""
     return any(cell.count('"') % 2 for row in rows for cell in row.cells)
 
 
-def _width(rows: list[_Row]) -> int:
+def _width(rows: list[Row]) -> int:
     return min(len(rows[0].cells), max(row.extent for row in rows))
 
 
-def _is_table(rows: list[_Row]) -> bool:
+def _is_table(rows: list[Row]) -> bool:
     """Return whether the separator splits the header, the row below it and most others."""
     is_split = [len(row.cells) > 1 for row in rows]
     return is_split[:2] == [True, True] and 2 * sum(is_split) > len(rows)
 
 
-def _is_settled(rows: list[_Row]) -> bool:
+def _is_settled(rows: list[Row]) -> bool:
     """Return whether these rows are enough to fix the layout. Rows with one cell may still turn out to be titles."""
     if rows[0].extent > 1:
         return len(rows) > 1
@@ -199,16 +184,18 @@ def _is_settled(rows: list[_Row]) -> bool:
     return len(rows) >= (_DOUBTFUL_ROWS if has_separator else _ONE_COLUMN_ROWS)
 
 
-def _sample(lines: list[str], separator: str, skipped: int, quoting: Quoting | None) -> Iterator[_Row]:
-    reader = cell_reader(lines[skipped:], separator, quoting)
-    line = skipped + 1
-    for cells in reader:
-        if not is_blank(cells):
-            yield _Row(line, cells)
-        line = skipped + reader.line_num + 1
+def _sample(lines: list[str], separator: str, skipped: int, options: CsvOptions) -> Iterator[Row]:
+    """Yield the rows that are neither blank nor left out by a pattern."""
+    is_below_blank = False
+    for row in split_rows(lines[skipped:], skipped + 1, separator, options.quoting):
+        if is_blank(row.cells) and not (len(options.columns) == 1 and row.is_quoted_gap):
+            is_below_blank = True
+        elif not options.skips(row.text):
+            row.is_below_blank, is_below_blank = is_below_blank, False
+            yield row
 
 
-def _without_titles(rows: list[_Row]) -> list[_Row]:
+def _without_titles(rows: list[Row]) -> list[Row]:
     """Drop the leading rows that are clearly not the header. A doubtful row stays, so that no data is dropped."""
     extents = Counter(row.extent for row in rows if row.extent > 1)
     if not extents:
@@ -220,19 +207,19 @@ def _without_titles(rows: list[_Row]) -> list[_Row]:
     return rows[start:] if _is_table(rows[start:]) else rows
 
 
-def _is_title(rows: list[_Row], usual_extent: int) -> bool:
+def _is_title(rows: list[Row], usual_extent: int) -> bool:
     row, following, *data = rows
-    is_set_apart = following.line > row.line + 1 + "".join(row.cells).count("\n")
+    is_set_apart = following.is_below_blank
     if "" in row.cells[1:usual_extent] and all(following.cells[:usual_extent]) and _labels(following, data):
         return True  # merged cells that group the columns
     if row.extent < usual_extent:
         is_prose = row.cells[0].startswith("#") or any(cell.startswith(" ") for cell in row.cells[1:])
         return row.extent == 1 or is_set_apart or is_prose or 2 * row.extent <= usual_extent
     # A title as wide as the table shows only in the row after it, which has names above the columns of numbers.
-    return is_set_apart and bool(_labels(following, data)) and data[0].line == following.line + 1
+    return is_set_apart and bool(_labels(following, data)) and not data[0].is_below_blank
 
 
-def _labels(row: _Row, data: Sequence[_Row]) -> list[str]:
+def _labels(row: Row, data: Sequence[Row]) -> list[str]:
     """Return the words that `row` has above the columns of numbers in `data`, or none if it has a number there."""
     above = [
         label
@@ -242,30 +229,50 @@ def _labels(row: _Row, data: Sequence[_Row]) -> list[str]:
     return [] if any(map(_NUMBER.fullmatch, above)) else [each for each in above if not MISSING.fullmatch(each)]
 
 
-def _find_units(data: Sequence[_Row]) -> dict[int, Doubt]:
+def _find_units(data: Sequence[Row]) -> dict[int, str]:
     """Find the leading rows of units. Data loggers write several, such as `W/m2` above `Avg`.
 
     A database's shell, such as sqlcmd, underlines the header instead. Short dashes can also be missing values.
     """
     if data and all(map(_RULE.fullmatch, data[0].cells)) and any(len(cell.strip()) > 2 for cell in data[0].cells):
-        return {data[0].line: Doubt("the header's underline")}
+        return {data[0].line: "the header's underline"}
     for count in range(min(_UNITS_ROWS_MAX, len(data) // 2), 0, -1):
         if all(_is_units(row, data[count:]) for row in data[:count]):
-            return {row.line: units_doubt(row.cells, [each.cells for each in data[count:]]) for row in data[:count]}
+            return {row.line: "units or a second header" for row in data[:count]}
     return {}
 
 
-def _is_units(row: _Row, data: Sequence[_Row]) -> bool:
+def _is_units(row: Row, data: Sequence[Row]) -> bool:
     """One word above numbers can be an odd value, unless its row also has a gap."""
     return len(_labels(row, data)) > (0 if "" in row.cells else 1)
 
 
-def _reject_doubtful_header(lines: list[str], separator: str, rows: list[_Row]) -> None:
+def _reject_narrower_table(titles: list[Row], header: Row) -> None:
+    """Raise `InputError` if the lines above the header may be the start of a table that gained columns.
+
+    A plain title also has several lines of one cell. Those need more evidence: a column's name, or several figures.
+    """
+    titles = [row for row in titles if not _DECLARATION.fullmatch(row.text)]
+    lines = titles[:1] + [row for row in titles[1:] if not row.text.startswith("#")]  # Only a header can be a comment.
+    extents = [row.extent for row in lines if row.extent > 1]
+    widths = [len(row.cells) for row in lines if 1 < len(row.cells) < header.extent]
+    has_name = any(row.cells[0].strip() and row.cells[0] in header.cells for row in lines[:-1])
+    has_figures = sum(bool(FIGURE.fullmatch(row.cells[0])) for row in lines) > 1
+    if has_name or has_figures or any(len(set(each)) < len(each) for each in (extents, widths)):
+        raise InputError(
+            f"the lines above line {header.line} may be a title, or a table with fewer columns",
+            hint=f"If the header is in line {header.line}, below a title, pass --skip-lines {header.line - 1}. "
+            + _SPLIT_HINT,
+        )
+
+
+def _reject_doubtful_header(lines: list[str], separator: str, rows: list[Row], options: CsvOptions) -> None:
     """Raise `InputError` if the header may be a row of data, which would be lost, as would the lines above it."""
     header, columns, is_proven = rows[0], _columns_of(rows), _has_proven_header(rows)
     skipped = header.line - 1
-    above = lines[skipped - 1] if skipped and not _DECLARATION.fullmatch(lines[skipped - 1]) else ""
-    title = _Row(skipped, next(cell_reader([above], separator, None), []))
+    above = lines[skipped - 1] if skipped else ""
+    above = "" if _DECLARATION.fullmatch(above) or options.skips(above) else above
+    title = next(split_rows([above], skipped, separator, None))
     is_below_text = not is_blank(title.cells) and len(title.cells) < len(columns) and not above.startswith("#")
     hint = (
         f"If it is the header, pass --skip-lines {skipped}. If the file has no header, pass "
@@ -286,36 +293,39 @@ def _reject_doubtful_header(lines: list[str], separator: str, rows: list[_Row]) 
         raise InputError(f"line {header.line} may be the header below a title, or data", hint=one_column + hint)
 
 
-def _reject_skipped_rows(above: list[str], separator: str, rows: list[_Row], options: CsvOptions) -> None:
+def _reject_skipped_rows(above: list[str], separator: str, rows: list[Row], options: CsvOptions) -> None:
     """Raise `InputError` if `skip_lines` costs a row: one of the skipped lines, or the one that becomes the header."""
     if not rows:
-        table = _find_table(above, CsvOptions(separator=options.separator, quoting=options.quoting))[1]
-        lost = table[-1] if _is_table(table) and not options.columns else None
+        stated = CsvOptions(separator=options.separator, quoting=options.quoting, skip_matching=options.skip_matching)
+        separator, wide = _find_table(above, stated)
+        lost = wide[-1] if _is_table(wide) and not options.columns else None
     else:
         width = len(options.columns) or _width(rows)
-        wide = [row for row in _sample(above, separator, 0, options.quoting) if row.extent == width]
+        wide = [row for row in _sample(above, separator, 0, options) if row.extent == width]
         if options.columns:
-            lost = next((row for row in wide if _is_data([row, *rows])), None)
+            wide = [row for row in wide if _is_data([row, *rows])]
+            lost = next(iter(wide), None)
         else:
             may_skip_header = width > 1 and above[-1].strip() and any(_may_name(row, rows[0]) for row in wide)
             is_below_header = may_skip_header and not _has_proven_header(rows)
             lost = rows[0] if is_below_header or (wide and _is_data(rows)) else None
     if lost is not None:
+        flags = " ".join(skip_flag(row.text, separator, is_like_rows=True) for row in wide[:_DOUBTFUL_ROWS])
         raise InputError(
             f"--skip-lines would lose line {lost.line}, which may be a row",
-            hint=f"If this file has fewer lines above its table, lower that flag or leave it out. If the line is not "
-            f"data, pass {FORCE_SKIP}.",
+            hint="If this file has fewer lines above its table, lower that flag or leave it out. If the skipped lines "
+            f"are not part of the table, also pass {flags}.",
         )
 
 
-def _may_name(row: _Row, below: _Row) -> bool:
+def _may_name(row: Row, below: Row) -> bool:
     """Return whether a line may be the header of a row. A title has a date or a number, or spaces that rows lack."""
     names = row.cells[: row.extent]
     is_prose = row.has_spaces(row.extent) and not below.has_spaces(row.extent)
     return all(names) and not is_prose and not any(map(FIGURE.fullmatch, names))
 
 
-def _is_data(rows: list[_Row]) -> bool:
+def _is_data(rows: list[Row]) -> bool:
     """Return whether the first row has values like those below it."""
     figures = FigureColumns(range(len(rows[0].cells)), (row.cells for row in rows[1:]))
     return figures.may_be_row(rows[0].cells) and any(_resembles(*each) for each in _columns_of(rows))
@@ -325,8 +335,7 @@ def _reject_spaced_table(lines: list[str], options: CsvOptions) -> None:
     """Raise `InputError` if spaces split the only column into names above numbers."""
     first = (options.skip_lines or 0) + 1
     sample = [line.strip() + "\n" for line in lines[first - 1 : first + _SAMPLE_ROWS]]
-    reader = cell_reader(sample, " ", options.quoting, has_spaces=True)
-    rows = [_Row(first + reader.line_num - 1, cells) for cells in reader if not is_blank(cells)]
+    rows = [row for row in split_rows(sample, first, " ", options.quoting, has_spaces=True) if not is_blank(row.cells)]
     ((width, count),) = Counter(len(row.cells) for row in rows).most_common(1) or [(0, 0)]
     table = [row for row in rows if len(row.cells) == width]
     is_regular = count == len(rows) or count > max(2, len(rows) / 2)
@@ -338,7 +347,7 @@ def _reject_spaced_table(lines: list[str], options: CsvOptions) -> None:
         )
 
 
-def _columns_of(rows: list[_Row]) -> list[tuple[str, list[str]]]:
+def _columns_of(rows: list[Row]) -> list[tuple[str, list[str]]]:
     """Return each name of the first row, with the cells below it that are not empty."""
     header, *data = rows
     others = [row.cells for row in data if row.cells != header.cells]
@@ -348,7 +357,7 @@ def _columns_of(rows: list[_Row]) -> list[tuple[str, list[str]]]:
     ]
 
 
-def _has_proven_header(rows: list[_Row]) -> bool:
+def _has_proven_header(rows: list[Row]) -> bool:
     return bool(_labels(rows[0], rows[1:])) or any(_names_values(*each) for each in _columns_of(rows))
 
 
@@ -374,7 +383,7 @@ def _form(cell: str) -> str | None:
     return re.sub(r"[0-9]+", "9", cell) if kind is None else kind.lastgroup
 
 
-def _row_names_hint(header: _Row, data: Sequence[_Row]) -> str | None:
+def _row_names_hint(header: Row, data: Sequence[Row]) -> str | None:
     """Explain a header that has one name too few for every row.
 
     The reader cannot add the name itself, because an unquoted decimal comma in each row looks the same.
@@ -383,7 +392,7 @@ def _row_names_hint(header: _Row, data: Sequence[_Row]) -> str | None:
         return None
     if _labels(data[0], data[1:]):  # That row is the real header, below a title.
         return None
-    names = _column_names(["row", *map(str.strip, header.cells)], header.line, allows_duplicates=True)
+    names = _column_names(["row", *map(str.strip, header.cells)], taken=())
     listed = shlex.quote(",".join('"' + name.replace('"', '""') + '"' if "," in name else name for name in names))
     columns = listed if len(listed) <= _SHOWN_HEADER_LENGTH_MAX else f"with {len(names)} names"
     return (
@@ -392,49 +401,38 @@ def _row_names_hint(header: _Row, data: Sequence[_Row]) -> str | None:
     )
 
 
-def _other_header_hint(width: int, data: Sequence[_Row]) -> str | None:
+def _other_header_hint(width: int, data: Sequence[Row]) -> str | None:
     """Explain a header whose width most rows do not have."""
     usual = max(counts := Counter(len(row.cells) for row in data), key=counts.__getitem__, default=width)
     if usual == width:
         return None
     first, *below = (row for row in data if len(row.cells) == usual)
     if _labels(first, below):
-        return f"If the header is in line {first.line}, pass --skip-lines {first.line - 1}."
+        return (
+            f"If the header is in line {first.line}, below a title, pass --skip-lines {first.line - 1}. {_SPLIT_HINT}"
+        )
     if len(counts) == 1 and below and min(row.extent for row in data) > width:
         count = _width([first, *below])
         return f"If the header lacks names, pass --skip-lines {first.line - 1} and --columns with {count} names."
     return None
 
 
-def _column_names(names: Sequence[str], line: int, *, allows_duplicates: bool) -> tuple[str, ...]:
-    # A default name gives way to a name in the header. With duplicates allowed, the first of the two columns has it.
-    taken = set() if allows_duplicates else set(names)
-    columns = _distinct([name or _default_name(index, taken) for index, name in enumerate(names)])
-    for name, column in zip(names, columns, strict=True):
-        if name and name != column and not allows_duplicates:
-            raise InputError(
-                f"line {line} has the column name {name!r} {names.count(name)} times",
-                hint=f"Give each column its own name, or pass --allow-duplicate-columns, which calls the second one "
-                f"{column!r}. {LAYOUT_HINT}",
-            )
-    return columns
+def _column_names(names: Sequence[str], *, taken: Sequence[str]) -> tuple[str, ...]:
+    """Name the unnamed columns, but not as one of `taken`. Add the first unused of `_2`, `_3`... to each repeat."""
+    named = [name or _default_name(index, taken) for index, name in enumerate(names)]
+    used, uses = set(named), Counter[str]()
+    columns = []
+    for name in named:
+        uses[name] += 1
+        column = name
+        while uses[name] > 1 and (column := f"{name}_{uses[name]}") in used:
+            uses[name] += 1
+        columns.append(column)
+    return tuple(columns)
 
 
-def _default_name(index: int, taken: set[str]) -> str:
+def _default_name(index: int, taken: Sequence[str]) -> str:
     name = f"_c{index}"
     while name in taken:
         name += "_2"
     return name
-
-
-def _distinct(names: Sequence[str]) -> tuple[str, ...]:
-    """Add `_2`, `_3` and so on to the repeats of a name, and leave out the suffixes that other columns already have."""
-    taken, uses = set(names), Counter[str]()
-    columns = []
-    for name in names:
-        uses[name] += 1
-        column = name
-        while uses[name] > 1 and (column := f"{name}_{uses[name]}") in taken:
-            uses[name] += 1
-        columns.append(column)
-    return tuple(columns)

@@ -6,13 +6,12 @@ tab-separated files have no quoting at all. The same text can be valid in two of
 
 import csv
 import re
-from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final, Literal, TypeAlias
+from collections.abc import Iterator, Sequence
+from typing import Final, Literal, TypeAlias
+
+from msgspec import Struct
 
 from exactlog.core.text.decoding import ITEM_LENGTH_MAX, InputError
-
-if TYPE_CHECKING:
-    from _csv import Reader
 
 Quoting: TypeAlias = Literal["double", "backslash", "none"]
 
@@ -25,21 +24,60 @@ _ESCAPE: Final = re.compile(r'\\([\\"])')
 _NEEDLESS_IN_TSV: Final = re.compile(r'"(?<![^\n\t]")[^"\t\n,;]++"(?![^\n\t])')
 
 
+class Row(Struct, gc=False):
+    """The cells of a row, its text in the file, and the numbers of its first line and of the next row's."""
+
+    line: int
+    next_line: int
+    cells: list[str]
+    text: str
+    is_below_blank: bool = False
+
+    @property
+    def extent(self) -> int:
+        """The number of cells up to the last one that is not empty."""
+        return next((count for count in range(len(self.cells), 0, -1) if self.cells[count - 1].strip()), 1)
+
+    @property
+    def is_quoted_gap(self) -> bool:
+        """Whether the row is `""`, which is a missing value in a table of one column."""
+        return len(self.cells) == 1 and self.text.startswith('"') and not self.cells[0].strip()
+
+    def fits(self, width: int) -> bool:
+        return self.extent <= width <= len(self.cells)
+
+    def has_spaces(self, width: int) -> bool:
+        """Return whether a space follows each separator."""
+        return len(self.cells[:width]) > 1 and all(cell.startswith(" ") for cell in self.cells[1:width])
+
+
 def lines_of(text: str) -> list[str]:
     """Split text after each newline. `str.splitlines` would also split at form feeds and other characters."""
     *lines, rest = text.split("\n")
     return [line + "\n" for line in lines] + ([rest] if rest else [])
 
 
-def cell_reader(
-    lines: list[str], separator: str, quoting: Quoting | None, *, has_spaces: bool = False, is_strict: bool = False
-) -> "Reader":
+def split_rows(
+    lines: list[str],
+    first: int,
+    separator: str,
+    quoting: Quoting | None,
+    *,
+    has_spaces: bool = False,
+    is_strict: bool = False,
+) -> Iterator[Row]:
+    """Yield the rows of some lines, of which the first has the number `first`. Raises `csv.Error`."""
     csv.field_size_limit(ITEM_LENGTH_MAX)
+    usual, start = lines, 0
     if quoting == "backslash":  # Python's `escapechar` would also drop the backslash of an unquoted `C:\tmp`.
         quoted = re.compile(rf'"(?<![^\n {re.escape(separator)}]")(?:[^"\\]++|\\.)*+"?', re.DOTALL)
-        lines = lines_of(quoted.sub(lambda cell: _ESCAPE.sub(_doubled, cell[0]), "".join(lines)))
+        usual = lines_of(quoted.sub(lambda cell: _ESCAPE.sub(_doubled, cell[0]), "".join(lines)))
     style: Final = csv.QUOTE_NONE if quoting == "none" else csv.QUOTE_MINIMAL
-    return csv.reader(lines, delimiter=separator, quoting=style, skipinitialspace=has_spaces, strict=is_strict)
+    reader = csv.reader(usual, delimiter=separator, quoting=style, skipinitialspace=has_spaces, strict=is_strict)
+    for cells in reader:
+        end = reader.line_num
+        yield Row(first + start, first + end, cells, lines[start] if end == start + 1 else "".join(lines[start:end]))
+        start = end
 
 
 def _doubled(escape: re.Match[str]) -> str:
@@ -70,7 +108,8 @@ class QuoteCheck:
 
     def check_long_row(self, lines: Sequence[str], text: str, *, line: int) -> None:
         """Check a row of `text` that spans several lines, which two stray quotes may have joined."""
-        if self._is_proven or self._has_quoted_header or self._width == 1:
+        # A file of free text without quoting cannot be separated by commas, so stray quotes join no such rows.
+        if self._is_proven or self._has_quoted_header or self._width == 1 or self._separator == ",":
             return
         if all(each.count(self._separator) == self._width - 1 for each in lines if each != "\n"):
             self._reject_unless_proven(text, line)

@@ -1,7 +1,10 @@
 """A CSV file gives its rows, or an error that names the flag with which it does."""
 
+import shlex
+
 import pytest
 
+from exactlog.core.text import csv_totals
 from exactlog.core.text.csv_layout import CsvOptions
 from exactlog.core.text.csv_rows import CsvReader
 from exactlog.core.text.decoding import InputError
@@ -12,6 +15,26 @@ SPARK = 'id,path\n1,C:\\tmp\\x\n2,"C:\\\\a, b"\n'
 
 def cells(text, size=None, **options):
     return [list(row.values()) for _, row in feed(csv_reader(**options), text, size)]
+
+
+def hinted_patterns(text, size=None, **options):
+    """Paste the patterns of each error's hint into the options, until the text is read."""
+    patterns = ()
+    for _ in range(5):
+        try:
+            cells(text, size, **options, skip_matching=patterns)
+        except InputError as error:
+            flags = error.hint[error.hint.index("--skip-matching") :].partition(". If they")[0].removesuffix(".")
+            patterns += tuple(shlex.split(flags)[1::2])
+        else:
+            return patterns
+    raise AssertionError(f"the hints do not help: {patterns}")
+
+
+def cells_after_hints(text, size=None, **options):
+    patterns = hinted_patterns(text, size, **options)
+    assert patterns
+    return cells(text, size, **options, skip_matching=patterns)
 
 
 @pytest.mark.parametrize("size", [1, None])
@@ -55,12 +78,12 @@ def test_ordinary_file_needs_no_flag(text, rows, size):
         ("Staff\nname,city\nAnn,Oslo\n", "--skip-lines 1", {"skip_lines": 1}, [["Ann", "Oslo"]]),
         ("id,Q1\nx,Q2\n", "--skip-lines 0", {"skip_lines": 0}, [["x", "Q2"]]),
         ("a,b\nx,1\n\nSource: us\nDraft\n\n", "--skip-footer", {"skip_footer": 2}, [["x", "1"]]),
-        ("a,b\nx,1\n,\nOwn survey,\n", "--doubtful-rows skip", {"doubtful_rows": "skip"}, [["x", "1"]]),
-        ("a,b\nx,1\nNote: all,\n in tons,\n", "--doubtful-rows skip", {"doubtful_rows": "skip"}, [["x", "1"]]),
+        ("a,b\nx,1\n,\nOwn survey,\n", "--skip-matching 'Own survey,'", {"skip_matching": ("Own.*",)}, [["x", "1"]]),
+        ("a,b\nx,1\nNote: all,\n in tons,\n", "--skip-matching", {"skip_matching": ("Note.*", " in.*")}, [["x", "1"]]),
         ("a,b\nx,1\n\nAnn Lee,\n", "--doubtful-rows keep", {"doubtful_rows": "keep"}, [["x", "1"], ["Ann Lee", ""]]),
         ("1.5 2\n3 4\n", "--separator ' '", {"separator": " ", "columns": ("a", "b")}, [["1.5", "2"], ["3", "4"]]),
-        ("a,b\nx,1\nTotal,1", "--doubtful-rows skip", {"doubtful_rows": "skip"}, [["x", "1"]]),
-        ("a,b\nTotal,1\nx,1\n", "--doubtful-rows keep", {"doubtful_rows": "keep"}, [["Total", "1"], ["x", "1"]]),
+        ("a,b\nx,1\nTotal,1", "--skip-matching 'Total,-?[0-9.]+'", {"skip_matching": ("Total,1",)}, [["x", "1"]]),
+        ("a,b\nx,1\nTotal,1\n", "--doubtful-rows keep", {"doubtful_rows": "keep"}, [["x", "1"], ["Total", "1"]]),
         (SPARK, "--quoting backslash", {"quoting": "backslash"}, [["1", r"C:\tmp\x"], ["2", r"C:\a, b"]]),
         (SPARK, "--quoting double", {"quoting": "double"}, [["1", r"C:\tmp\x"], ["2", r"C:\\a, b"]]),
         (
@@ -117,7 +140,7 @@ def test_row_of_units_is_rejected_until_it_is_skipped_or_kept(units):
     with pytest.raises(InputError, match="line 2 looks like units"):
         cells(text)
 
-    assert cells(text, doubtful_rows="skip") == [["1", "2"]]
+    assert cells_after_hints(text) == [["1", "2"]]
     assert cells(text, doubtful_rows="keep") == [units.split(","), ["1", "2"]]
 
 
@@ -127,7 +150,7 @@ def test_several_rows_of_units_are_rejected_until_they_are_skipped():
     with pytest.raises(InputError, match="line 2 looks like units"):
         cells(text)
 
-    assert cells(text, doubtful_rows="skip") == [["1", "2"], ["3", "4"]]
+    assert cells_after_hints(text) == [["1", "2"], ["3", "4"]]
 
 
 @pytest.mark.parametrize(
@@ -158,7 +181,7 @@ def test_row_that_does_not_fit_never_selects_another_separator(header):
         ("x|y\nz|w\n", {"columns": ("a",)}, [["x|y"], ["z|w"]]),
         ("a\nx\n", {"columns": ("a",)}, [["x"]]),
         ("old,names\nx, y\n", {"columns": ("a", "b"), "skip_lines": 1}, [["x", "y"]]),
-        ("a,b\nx,y\n", {"skip_footer": 5, "doubtful_rows": "force-skip"}, []),
+        ("a,b\nx,y\n", {"skip_footer": 5, "skip_matching": ("x,y",)}, []),
         ("a,b\n", {"skip_footer": 5}, []),
     ],
 )
@@ -177,7 +200,7 @@ CONTACTS = "name,city,mail\nAnn Lee,Oslo,none\n"
     ("text", "options", "line"),
     [
         (ORDERS + "3,pot,12\n", {"skip_footer": 1}, 4),
-        (ORDERS + "3,pot,12\n", {"skip_footer": 1, "doubtful_rows": "skip"}, 4),
+        (ORDERS + "3,pot,12\n", {"skip_footer": 1, "doubtful_rows": "keep"}, 4),
         (ORDERS + "3,pot,12\nExported by the shop\n", {"skip_footer": 2}, 4),
         (ORDERS + "3,pot,\n", {"skip_footer": 1}, 4),
         (ORDERS + "3a,pot,NA\n", {"skip_footer": 1}, 4),
@@ -186,10 +209,7 @@ CONTACTS = "name,city,mail\nAnn Lee,Oslo,none\n"
         (ORDERS, {"skip_footer": 3}, 2),
         (PRICES + "Razem,,13.50\n", {"skip_footer": 1}, 4),
         (PRICES + "Max,,13.50\n", {"skip_footer": 1}, 4),
-        (ORDERS + ",,13.50\n", {"doubtful_rows": "skip"}, 4),
-        (PRICES + ",,13.50\n", {"doubtful_rows": "skip"}, 4),
-        (ORDERS + "Razem,,13.50\n", {"doubtful_rows": "skip"}, 4),
-        ("id,firm,city,n\n1,Shell,London,7\n,Total,Paris,5\n", {"doubtful_rows": "skip"}, 3),
+        ('n\n1\n""\n', {"skip_footer": 1}, 3),
         (PRICES + "Total,Paris,13.50\n", {"skip_footer": 1}, 4),
         ("item,n\ntea,\ncup,2\npot,\n", {"skip_footer": 1}, 4),
         (CONTACTS + "Bob Smith,,\n", {"skip_footer": 1}, 3),
@@ -201,18 +221,19 @@ CONTACTS = "name,city,mail\nAnn Lee,Oslo,none\n"
         ("name, city\nAnn, Oslo\nBob, Rome\n", {"skip_lines": 1}, 2),
         ("# name,city\nAnn,Oslo\nBob,Rome\n", {"skip_lines": 1}, 2),
         ("1,tea\n2,cup\n3,pot\n", {"skip_lines": 1, "columns": ("id", "item")}, 1),
-        ("firm,city,sales\nTotal,Paris,5\nShell,London,7\n", {"doubtful_rows": "skip"}, 2),
-        ("house,note\n12,x\n12a,\n", {"doubtful_rows": "skip"}, 3),
-        ("sku,note\n12,x\nA17,\n", {"doubtful_rows": "skip"}, 3),
     ],
 )
-def test_flag_leaves_out_a_line_that_may_be_a_row_only_by_force(text, options, line, size):
-    with pytest.raises(InputError, match=f"line {line}[, ]") as caught:
+def test_count_of_lines_leaves_out_a_possible_row_only_if_it_matches_a_pattern(text, options, line, size):
+    with pytest.raises(InputError, match=f"would lose line {line}, "):
         cells(text, size, **options)
 
-    assert "--doubtful-rows force-skip" in caught.value.hint
-    reader = csv_reader(**options | {"doubtful_rows": "force-skip"})
+    reader = csv_reader(**options, skip_matching=hinted_patterns(text, size, **options))
     assert line not in [number for number, _ in feed(reader, text, size)]
+
+
+def test_pattern_for_a_footer_that_looks_like_the_rows_fits_no_other_figures():
+    assert cells_after_hints("a,b\n1,2\n3,4\n4,6\n", skip_footer=1) == [["1", "2"], ["3", "4"]]
+    assert hinted_patterns(PRICES + "Razem,,13.50\n", skip_footer=1) == ("Razem,,-?[0-9.]+",)
 
 
 @pytest.mark.parametrize("size", [1, None])
@@ -237,7 +258,9 @@ def test_flag_leaves_out_a_line_that_may_be_a_row_only_by_force(text, options, l
         ("Staff, all offices\nname,city\nAnn,Oslo\n", {"skip_lines": 1}, 1, [1]),
         ("Account,123\nday,amount\n", {"skip_lines": 1}, 0, [1]),
         ("Report,January\n\nid,amount\n", {"skip_lines": 2}, 0, [1]),
-        (ORDERS + "Total,EUR,13.50\nExported on 5 January,,\nDraft,,\n", {"doubtful_rows": "skip"}, 2, [4, 5, 6]),
+        (ORDERS + "Total,EUR,13.50\nExported on 5 January,,\nDraft,,\n", {"skip_matching": ("[A-Z].*",)}, 2, [4, 5, 6]),
+        ("# a, b\n" + ORDERS + "# c\n", {"skip_matching": ("#.*",), "skip_lines": 0}, 2, [1, 5]),
+        (ORDERS + "Sum,,1\n3,pot,12\n", {"skip_footer": 1, "skip_matching": ("Sum.*", "3.*")}, 2, [4, 5]),
     ],
 )
 def test_flag_leaves_out_and_names_the_lines_that_differ_from_the_rows(text, options, count, left_out, size):
@@ -249,15 +272,12 @@ def test_flag_leaves_out_and_names_the_lines_that_differ_from_the_rows(text, opt
     assert all(f"left out line {line}: " in note for line, note in zip(left_out, notes, strict=True))
 
 
-@pytest.mark.parametrize("row", ["Ann,12a,", ",12a,", "Ann,unknown,", "2025-01-01,ERR,FAIL", ",<0.5,<0.1"])
-def test_first_row_that_may_be_units_or_data_is_not_skipped(row):
+@pytest.mark.parametrize("row", ["Ann,12a,", "2025-01-01,ERR,FAIL", ",<0.5,<0.1", ",W/m2,1/s", "-,%,", "-,[m],(kg)"])
+def test_first_row_that_may_be_units_is_kept_or_left_out_as_the_hint_says(row):
     text = f"a,b,c\n{row}\nBo,1,2\n"
 
-    with pytest.raises(InputError, match="line 2 looks like units or a second header, but may be data"):
-        cells(text, doubtful_rows="skip")
-
     assert cells(text, doubtful_rows="keep") == [row.split(","), ["Bo", "1", "2"]]
-    assert cells(text, doubtful_rows="force-skip") == [["Bo", "1", "2"]]
+    assert cells_after_hints(text) == [["Bo", "1", "2"]]
 
 
 def test_hint_that_keeps_a_first_row_also_says_how_to_leave_out_a_total():
@@ -270,20 +290,15 @@ def test_hint_that_keeps_a_first_row_also_says_how_to_leave_out_a_total():
     assert cells(text, doubtful_rows="keep", skip_footer=1) == [["Ann", "12a", ""], ["Bo", "3", ""]]
 
 
-@pytest.mark.parametrize("row", [",W/m2,1/s", "name,W/m2,degC", "-,%,"])
-def test_first_row_of_clear_units_is_skipped(row):
-    assert cells(f"a,b,c\n{row}\nBo,1,2\n", doubtful_rows="skip") == [["Bo", "1", "2"]]
-
-
 def test_first_line_of_a_data_logger_is_skipped_although_units_follow_the_header():
     text = "TOA5,roof,4711\nTIMESTAMP,RECORD,T\nTS,RN,degC\n,,Avg\n10:00,1,2.5\n10:10,2,3\n"
 
-    assert cells(text, skip_lines=1, doubtful_rows="skip") == [["10:00", "1", "2.5"], ["10:10", "2", "3"]]
+    assert cells_after_hints(text, skip_lines=1) == [["10:00", "1", "2.5"], ["10:10", "2", "3"]]
 
 
 def test_lines_beyond_the_limit_are_counted_but_not_named():
     notes = []
-    reader = csv_reader(notes.append, doubtful_rows="skip")
+    reader = csv_reader(notes.append, skip_matching=("Subtotal,1",))
 
     assert len(feed(reader, "item,n\n" + "tea,1\nSubtotal,1\n" * 25)) == 25
     assert (len(reader.left_out), reader.left_out_count, notes[-1]) == (20, 25, "5 more line(s) were left out")
@@ -295,49 +310,49 @@ def test_lone_text_below_a_column_of_numbers_is_doubtful_at_the_end(notes, size)
     with pytest.raises(InputError, match="line 4 looks like a note"):
         cells(ORDERS + notes, size)
 
-    assert cells(ORDERS + notes, size, doubtful_rows="skip") == TWO_ORDERS
+    assert cells_after_hints(ORDERS + notes, size) == TWO_ORDERS
     assert cells(ORDERS + notes, size, doubtful_rows="keep")[2] == [notes.partition(",")[0], "", ""]
 
 
 @pytest.mark.parametrize("size", [1, None])
 @pytest.mark.parametrize(
-    ("table", "totals", "choice"),
+    ("table", "totals"),
     [
-        (ORDERS, ",,13.50\n", "force-skip"),
-        (PRICES, ",,13.50\n,,6.75\n", "force-skip"),
-        (PRICES, ',,"13,50 €"\n', "force-skip"),
-        (PRICES, ",, $ 13.50 \n", "force-skip"),
-        (ORDERS, "Razem,,13.50\n", "force-skip"),
-        (ORDERS, "Sum,,13.50\n", "skip"),
-        (ORDERS, ",Total,13.50\n", "skip"),
-        (PRICES, ",Total:,13.50\n", "skip"),
-        (PRICES, "Summe,,13.50\n", "skip"),
-        (PRICES, "Total,, $ 13.50 \n", "skip"),
-        (PRICES, "Total,,¥1\xa0350\n", "skip"),
-        (PRICES, "Total,,13.50\nAverage,,6.75\nCount,,2\n", "skip"),
+        (ORDERS, ",,13.50\n"),
+        (PRICES, ",,13.50\n,,6.75\n"),
+        (PRICES, ',,"13,50 €"\n'),
+        (PRICES, ",, $ 13.50 \n"),
+        (ORDERS, "Razem,,13.50\n"),
+        (ORDERS, "Sum,,13.50\n"),
+        (ORDERS, ",Total,13.50\n"),
+        (PRICES, ",Total:,13.50\n"),
+        (PRICES, "Summe,,13.50\n"),
+        (PRICES, "Total,, $ 13.50 \n"),
+        (PRICES, "Total,,¥1\xa0350\n"),
+        (PRICES, "Total,,13.50\nAverage,,6.75\nCount,,2\n"),
     ],
 )
-def test_totals_are_rejected_until_the_flag_of_the_hint_leaves_them_out(table, totals, choice, size):
-    with pytest.raises(InputError, match="line 4 looks like a total") as caught:
+def test_totals_are_rejected_until_the_flag_of_the_hint_leaves_them_out(table, totals, size):
+    with pytest.raises(InputError, match="line 4 looks like a total"):
         cells(table + totals, size)
 
-    assert f"pass --doubtful-rows {choice}." in caught.value.hint
-    assert cells(table + totals, size, doubtful_rows=choice) == cells(table)
+    assert cells_after_hints(table + totals, size) == cells(table)
     assert len(cells(table + totals, size, doubtful_rows="keep")) == 2 + totals.count("\n")
 
 
 @pytest.mark.parametrize("size", [1, None])
 def test_statistic_is_a_total_only_directly_below_one(size):
     text = "name,n\nAnn,1\nSubtotal,1\nBo,2\nMax,3\n"
+    assert cells_after_hints("name,n\nAnn,1\nTotal,1\n\nMax,1\n", size) == [["Ann", "1"]]
 
-    assert cells(text, size, doubtful_rows="skip") == [["Ann", "1"], ["Bo", "2"], ["Max", "3"]]
+    assert cells_after_hints(text, size) == [["Ann", "1"], ["Bo", "2"], ["Max", "3"]]
 
 
 @pytest.mark.parametrize("size", [1, None])
 def test_max_below_a_total_is_a_name_unless_it_ends_the_table(size):
-    text = "name,n\nAnn,1\nSubtotal,1\nMax,3\nBo,2\nSubtotal,5\nTotal,6\nMin,1\nMax,3\nAverage,2\n"
+    text = "name,n\nAnn,1\nSubtotal,1\nMax,3\nBo,2\nSubtotal,5\nTotal,6\nMin,1\nMaximum,3\nAverage,2\n"
 
-    assert cells(text, size, doubtful_rows="skip") == [["Ann", "1"], ["Max", "3"], ["Bo", "2"]]
+    assert cells_after_hints(text, size) == [["Ann", "1"], ["Max", "3"], ["Bo", "2"]]
 
 
 @pytest.mark.parametrize("size", [1, None])
@@ -347,7 +362,7 @@ def test_underline_of_the_header_is_rejected_until_it_is_skipped(size):
     with pytest.raises(InputError, match="line 2 looks like the header's underline"):
         cells(text, size)
 
-    assert cells(text, size, doubtful_rows="skip") == TWO_ORDERS
+    assert cells_after_hints(text, size) == TWO_ORDERS
 
 
 @pytest.mark.parametrize("size", [1, None])
@@ -396,3 +411,121 @@ def test_table_that_spaces_separate_needs_one_of_the_two_flags_that_its_error_na
 )
 def test_tsv_is_split_at_tabs_only_if_they_fit(text, rows):
     assert [list(row.values()) for _, row in feed(CsvReader(CsvOptions(), name="A.TSV"), text)] == rows
+
+
+@pytest.mark.parametrize(
+    ("today", "tomorrow", "data"),
+    [
+        ("Total,,13.50", "Total,,-7", "Total,5,7"),
+        ('Total,,"1,350.00 $"', 'Total,,"12,001,350.25 $"', "Totals,,1"),
+        ("Total,it's\t(net),13.50", "Total,it's\t(net),1", "Total,it's net,1"),
+        ('"Note: as of\n2025-03-01",,', '"Note: as of\n2026-11-30",,', "Note,,"),
+    ],
+)
+def test_hinted_pattern_fits_other_figures_but_no_other_text(today, tomorrow, data):
+    patterns = hinted_patterns(f"{PRICES}{today}\n")
+
+    rows = cells(f"{PRICES}{data}\npot,big,1\n{tomorrow}\n", skip_matching=patterns)
+
+    assert [row[0] for row in rows] == ["tea", "cup", data.partition(",")[0], "pot"]
+
+
+@pytest.mark.parametrize("size", [1, None])
+def test_pattern_matches_neither_a_part_of_a_row_nor_a_line_of_a_cell(size):
+    text = 'a,b\nx,1\nx,12\n"y\nx,1\n",2\n"x",1\n'
+
+    assert cells(text, size, skip_matching=("x,1",)) == [["x", "12"], ["y\nx,1\n", "2"], ["x", "1"]]
+
+
+def test_pattern_for_one_total_leaves_another_doubtful_row_an_error():
+    with pytest.raises(InputError, match="line 4 looks like a note"):
+        cells("size,count\n38,4\n40,7\nXL,\n", skip_matching=hinted_patterns("item,n\ntea,1\nTotal,1\n"))
+
+
+@pytest.mark.parametrize("size", [1, None])
+@pytest.mark.parametrize(
+    "above",
+    [
+        "a;12,5;1\nb;1.000;1\nTotal;1.012,50;2",
+        "a;$ 1,200.10;\nb;(200.05);\nTotal;$ 1,000.05;",
+        "a;33.3;\nb;33.3;\nc;33.3;\nTotal;100.0;",
+        "a;15;4\nb;17;-1\nSubtotal;16;3",
+        "a;7;7\nTotal;99;98\nb;1;2\nc;2;2\nSubtotal;3;4",
+        "a;7;7\nTotal;99;98\nb;1;2\nTotal;8;9",
+        "a;7;7\nitem;2024;2025\nb;1;2\nTotal;1;2",
+    ],
+)
+def test_total_in_the_middle_is_doubtful_if_it_adds_up_the_rows_since_the_header_or_a_total(above, size):
+    with pytest.raises(InputError, match=f"line {above.count('\n') + 2} looks like a total"):
+        cells(f"item;2024;2025\n{above}\nz;1;1\n", size)
+
+
+@pytest.mark.parametrize("size", [1, None])
+@pytest.mark.parametrize(
+    "above",
+    [
+        "the;912;1\nriver;57;2\ntotal;31;9",
+        "Total;5;5",
+        "a;3;\nb;2;\ntotal;4;",
+        "a;0;5\nb;0;5\ntotal;0;7",
+        "a;16;4\nTotal;16;9",
+        "a;1.25;\nb;1.25;\nTotal;2.52;",
+    ],
+)
+def test_label_in_the_middle_is_data_if_its_figures_do_not_add_up(above, size):
+    rows = [line.split(";") for line in f"{above}\nz;1;1".splitlines()]
+
+    assert cells(f"word;m;n\n{above}\nz;1;1\n", size) == rows
+
+
+def test_sums_begin_again_below_a_section_that_is_too_long(monkeypatch):
+    monkeypatch.setattr(csv_totals, "SECTION_LENGTH_MAX", 20)
+
+    with pytest.raises(InputError, match="line 14 looks like a total"):
+        cells("item,n\n" + "tea,1\n" * 10 + "Total,10\ncup,2\nTotal,2\npot,1\n", 6)
+
+
+@pytest.mark.parametrize("size", [1, None])
+@pytest.mark.parametrize(
+    "narrow",
+    [
+        "id,item\n1,tea\n2,cake\n",
+        "no,what\n1,\n",
+        "no,what,,\n1,tea,,\n",
+        "id\nA\n",
+        "no\n1\n2\n",
+        "Shop,North\nMonth,May\n\n",
+    ],
+)
+def test_several_lines_of_one_width_above_a_wider_header_need_skip_lines(narrow, size):
+    text = narrow + "id,item,price,count\n3,soup,4.50,1\n4,pie,3.20,2\n"
+
+    with pytest.raises(InputError) as caught:
+        cells(text, size)
+
+    if size is None:  # The first lines from a pipe can fix a narrow layout, and the wider header then does not fit.
+        assert f"--skip-lines {narrow.count('\n')}." in caught.value.hint
+    assert len(cells(text, size, skip_lines=narrow.count("\n"))) == 2
+
+
+@pytest.mark.parametrize(
+    "title",
+    ["Orders\nNorth shop\n2025-03-01\n\n", "Orders,,\nMay,,\n,,\n", "Orders, May\nBy Ann\n", "# a, b\n# c, d\n"],
+)
+def test_title_that_cannot_be_a_table_needs_no_flag(title):
+    assert cells(title + ORDERS) == TWO_ORDERS
+
+
+@pytest.mark.parametrize("size", [1, None])
+def test_quoted_empty_cell_of_the_only_column_is_a_row(size):
+    assert cells('north\n""\n1.5\n""\n2.5\n""\n', size) == [[""], ["1.5"], [""], ["2.5"], [""]]
+    assert cells('""\n1.5\n', size, columns=("north",)) == [[""], ["1.5"]]
+
+
+@pytest.mark.parametrize(("text", "count"), [("a,b\n1,2\n,\n\n3,4\n,\n", 2), ("a\n1\n\n3\n", 1)])
+def test_ignored_rows_are_counted(text, count):
+    notes = []
+    reader = csv_reader(notes.append)
+
+    assert len(feed(reader, text)) == 2
+    assert (reader.empty_rows, notes) == (count, [f"{count} empty row(s) were ignored"])

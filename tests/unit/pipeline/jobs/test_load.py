@@ -469,12 +469,11 @@ def test_overwrite_by_spark_is_noticed_after_the_directory_has_moved_behind_a_li
     ("content", "option", "value"),
     [
         ("id,note\nx\n", "--allow-short-rows", {"id": "x", "note": ""}),
-        ("id,id\nx,y\nid,id\n", "--allow-duplicate-columns", {"id": "x", "id_2": "y"}),
         ("x,2025-03-01\n", '--columns=id,"day, UTC"', {"id": "x", "day, UTC": "2025-03-01"}),
         ("id,n\nx,1\nDraft\n", "--skip-footer=1", {"id": "x", "n": "1"}),
-        ("id,n\nx,1\nTotal,1\n", "--doubtful-rows=skip", {"id": "x", "n": "1"}),
-        ("id,n\nx,1\nSource: us,\n", "--doubtful-rows=skip", {"id": "x", "n": "1"}),
-        ("id,n\n,kg\nx,1\n", "--doubtful-rows=skip", {"id": "x", "n": "1"}),
+        ("id,n\nx,1\nTotal,1\n", "--skip-matching=Total,.*", {"id": "x", "n": "1"}),
+        ("id,n\nx,1\nSource: us,\n", "--skip-matching=Source: us,", {"id": "x", "n": "1"}),
+        ("id,n\n,kg\nx,1\n", "--skip-matching=,kg", {"id": "x", "n": "1"}),
         ('id,n\nx,"a\\\\b"\n', "--quoting=backslash", {"id": "x", "n": "a\\b"}),
         ('id\tn\nx\t"a"\n', "--quoting=none", {"id": "x", "n": '"a"'}),
     ],
@@ -490,6 +489,46 @@ def test_irregular_csv_needs_the_option_that_its_error_names(broker, topic, load
     assert main([*produce, option]) == 0
 
     assert [json.loads(stored) for _, stored in records(broker, topic)] == [value] * 2
+
+
+def test_pattern_pasted_from_a_hint_drops_and_counts_only_the_totals_of_all_files(load, tmp_path):
+    (tmp_path / "1.csv").write_text("item,cents\ntea,450\ncake,320\nTotal,770\n")
+    (tmp_path / "2.csv").write_text("item,cents\npot,9.5\n,\nTotal,9.5\n")
+
+    flags = shlex.split(load(tmp_path)["hint"].partition("pass ")[2].partition(". If")[0])
+    report = load(tmp_path, *flags, "--skip-matching", "Draft")
+
+    assert (report["records"], report["left_out"], report["empty_rows"]) == (3, ["1.csv:4", "2.csv:4"], 1)
+    assert load(tmp_path)["skipped_files"] == 2
+
+
+def test_label_in_a_later_chunk_is_compared_with_the_sum_of_all_rows(load, tmp_path):
+    rows = "item,2025\n" + "green tea,2\n" * 60_000
+    (file := tmp_path / "a.csv").write_text(rows + "Total,120000\ncup,1\n")
+    assert "line 60002 looks like a total" in load(file)["message"]
+
+    file.write_text(rows + "Total,122025\ncup,1\n")
+    assert load(file)["records"] == 60_002
+    file.with_name("b.csv").write_text(rows + "cup,1\n" + "green tea,2\n" * 60_000)
+    assert load(file.with_name("b.csv"), "--skip-matching", "cup,1")["records"] == 120_000
+
+
+@pytest.mark.parametrize("name", ["a.jsonl", "a.parquet"])
+def test_csv_options_are_accepted_without_a_csv_file_unless_the_format_is_stated(broker, topic, load, tmp_path, name):
+    options = shlex.split(
+        "--infer-types --infer-numbers --decimal-comma --null NA --date-format dd.MM.yyyy --time-zone Europe/Oslo "
+        "--encoding utf-8 --separator ; --skip-lines 1 --skip-footer 1 --columns a,b --quoting none --skip-matching .* "
+        "--doubtful-rows keep --allow-short-rows --allow-duplicate-columns"
+    )
+    if name == "a.jsonl":
+        (tmp_path / name).write_text('{"n": "NA"}\n')
+    else:
+        pq.write_table(pa.table({"n": ["NA"]}), tmp_path / name)
+
+    assert "--format csv" in load(tmp_path, *options, "--format", name[2:])["message"]
+    assert "regular expression" in load(tmp_path, "--skip-matching", "(")["message"]
+    assert load(tmp_path, *options)["records"] == 1
+    assert [json.loads(value) for _, value in records(broker, topic)] == [{"n": "NA"}]
 
 
 def write_days(folder, *endings):

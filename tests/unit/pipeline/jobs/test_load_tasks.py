@@ -107,8 +107,9 @@ def test_csv_options_apply_only_to_the_csv_files_of_a_directory(broker, load, tm
 
     assert load(LocalTasks(), sources=tmp_path / "3.parquet").is_skipped
     assert ids(broker) == [10, 11, 20, 21, 30, 40]
+    assert load(LocalTasks(), sources=tmp_path / "4.jsonl", infer_types=True).is_skipped
     with pytest.raises(InputError):
-        load(LocalTasks(), sources=tmp_path / "4.jsonl", infer_types=True)
+        load(LocalTasks(), sources=tmp_path / "4.jsonl", file_format="jsonl", infer_types=True)
 
 
 def test_advice_names_the_python_argument(load, caplog):
@@ -131,13 +132,15 @@ def test_equal_file_elsewhere_fails_its_task_until_an_argument_decides(load, tmp
 
 def test_csv_arguments_state_the_table_and_the_report_shows_its_columns(broker, load, tmp_path):
     (tmp_path / "0.csv").write_text('"a",1\nTotal,1\nDraft\n')
-    stated = {"columns": ["id", "n"], "quoting": "none", "skip_footer": 1, "doubtful_rows": "skip"}
+    stated = {"columns": ["id", "n"], "quoting": "none", "skip_footer": 1, "skip_matching": ["Total,.*"]}
 
     assert load(LocalTasks(), sources=tmp_path / "0.csv", **stated).columns == ("id", "n")
     assert ids(broker) == ['"a"']
 
 
-@pytest.mark.parametrize("wrong", [{"quoting": "single"}, {"doubtful_rows": "drop"}, {"columns": ["a", "a"]}])
+@pytest.mark.parametrize(
+    "wrong", [{"quoting": "single"}, {"doubtful_rows": "skip"}, {"skip_matching": ["("]}, {"columns": ["a", "a"]}]
+)
 def test_invalid_csv_argument_is_rejected_before_any_task(load, wrong):
     with pytest.raises(InputError):
         load(None, **wrong)
