@@ -41,7 +41,8 @@ _TO_POINT: Final = str.maketrans(",", ".", _GROUPING)
 CODE: Final = re.compile(r"\s*(\+|-?0[0-9])|.*[eE](?![-+][0-9]{1,2}\s*$)")
 """Text such as 007, +4930 or 12E4 is more likely a code than a number."""
 _PRINTED_NUMBER: Final = re.compile(r"0|-?[1-9][0-9]*|-?(0|[1-9][0-9]*)\.[0-9]*[1-9]")
-_PRINTED_DECIMAL: Final = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?")
+_PRINTED_DECIMAL: Final = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?|-?[0-9](\.[0-9]+)?E[-+][0-9]{1,2}")
+"""Python and Java print some decimals with an exponent, such as 0E-8."""
 _NON_FINITE: Final = re.compile(r"NaN|nan|[-+]?(?:Infinity|inf)")
 # Python accepts more: it would read the epoch time 1701011200000 as a day in 1701, and 10.5 hours as 10:00:00.5.
 _ISO_TIME: Final = re.compile(
