@@ -28,6 +28,12 @@ class InternalError(ExactlogError):
     code = "internal-error"
 
 
+class ProgramError(ExactlogError):
+    """The user's own code has raised an exception, whose traceback is in the log."""
+
+    code = "program-failed"
+
+
 class VersionConflictError(ExactlogError):
     """The partition is not at the expected delta version. Nothing was appended."""
 

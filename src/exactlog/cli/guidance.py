@@ -19,6 +19,7 @@ EXAMPLES: Final = {
     "serve": ("--data-dir ./data", "--config server.properties --http-port 8080"),
     "produce": ("orders hello -k alice", "orders --file orders.csv --format csv --key-field id"),
     "consume": ("orders", "orders --from latest --follow", "orders --from @-1h -o raw", "orders -g billing"),
+    "run": ("billing", "shop.workers:billing --metrics-address 9400", "billing --no-follow"),
     "topic": ("create orders -p 3", "list"),
     "topic create": ("orders -p 3 -c retention.ms=7d",),
     "topic list": ("--json",),

@@ -19,6 +19,10 @@ class TransactionError(ExactlogError):
         self.kafka_error = kafka_error
 
 
+class MissingInputError(errors.ConfigError):
+    """An input topic of a run with `follow=False` does not exist. Another worker's output may yet create it."""
+
+
 class RetriableError(TransactionError):
     """A transient failure, such as a timeout. Nothing was committed, and the consumer was rewound."""
 

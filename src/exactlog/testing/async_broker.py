@@ -7,10 +7,12 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Concatenate, Self, TypeVar
 
+from exactlog.client.arguments import check_number
 from exactlog.concurrency.cancellation import run_to_end
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.config.definition import ConfigValue
 from exactlog.core.model.clock import Clock
+from exactlog.testing import worker_runs
 from exactlog.testing.broker import Broker, HostedNode
 from exactlog.testing.clock import MovableClock
 from exactlog.testing.faults import Faults
@@ -95,6 +97,16 @@ class AsyncBroker:
 
     async def records(self, topic: str, count: int = 0, *, timeout_s: float = 10) -> list[TopicRecord]:
         return await asyncio.to_thread(self._broker.records, topic, count, timeout_s=timeout_s)
+
+    async def run(self, *workers: object, timeout_s: float = 30) -> None:
+        """See `Broker.run`. Async handlers run on the caller's event loop."""
+        check_number("timeout_s", timeout_s)
+        service = worker_runs.service_of(workers, self._broker.client_config(), self.clock)
+        outcome = service.start(asyncio.get_running_loop())
+        try:
+            await asyncio.to_thread(worker_runs.finish, service, outcome, timeout_s=timeout_s)
+        finally:
+            service.stop()  # after a cancellation
 
     async def wait_until_consumed(self, group: str, topics: str | Iterable[str], *, timeout_s: float = 30) -> None:
         await asyncio.to_thread(self._broker.wait_until_consumed, group, topics, timeout_s=timeout_s)

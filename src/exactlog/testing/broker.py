@@ -29,7 +29,7 @@ from exactlog.node.clock import SystemClock
 from exactlog.node.config import load_config
 from exactlog.node.config_paths import with_absolute_paths
 from exactlog.node.node import Node
-from exactlog.testing import group_progress, inherited_sockets
+from exactlog.testing import group_progress, inherited_sockets, worker_runs
 from exactlog.testing.broker_description import describe
 from exactlog.testing.clock import MovableClock, RealClock
 from exactlog.testing.due_work import finish_due_work
@@ -347,6 +347,20 @@ class Broker:
 
         __tracebackhide__ = True  # pytest then shows the test's line
         return self._wait("records", read)
+
+    def run(self, *workers: object, timeout_s: float = 30) -> None:
+        """Run some `Processor`s and `Relay`s until they have handled their input, including each other's output.
+
+        For this call only, they use this broker's address, security and clock. It never advances the clock, so a
+        delayed record waits for a later call. If a worker fails, the others stop, and its error is raised.
+
+        Raises:
+            TimeoutError: they have not finished after `timeout_s`. The message says what each one waits for.
+        """
+        check_number("timeout_s", timeout_s)
+        service = worker_runs.service_of(workers, self.client_config(), self.clock)
+        __tracebackhide__ = True
+        worker_runs.finish(service, service.start(), timeout_s=timeout_s)
 
     def wait_until_consumed(self, group: str, topics: str | Iterable[str], *, timeout_s: float = 30) -> None:
         """Wait until a group has committed every record of a topic, or of several, and no transaction is open.

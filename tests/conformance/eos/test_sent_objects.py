@@ -1,5 +1,7 @@
-"""Blocks, projections and the test broker send objects as a processor does, and reads infer their types."""
+"""Blocks, projections, the outbox and the test broker send objects as a processor does, and reads infer their types."""
 
+import sqlite3
+from contextlib import closing
 from dataclasses import dataclass
 from datetime import UTC, date, datetime
 from decimal import Decimal
@@ -8,7 +10,7 @@ import pytest
 from aiokafka import AIOKafkaProducer
 from confluent_kafka import Producer, SerializingProducer
 
-from exactlog.eos import transaction, transaction_sync
+from exactlog.eos import Outbox, transaction, transaction_sync
 from exactlog.journal import Journals
 from exactlog.pipeline import read_arrow
 from exactlog.testing import Broker
@@ -47,6 +49,18 @@ class OwnProducer(Producer):
 
 def test_test_broker_sends_an_object(broker):
     broker.produce("invoices", INVOICE, key=7, headers=BY)
+
+    assert sent(broker) == [SENT]
+
+
+def test_outbox_sends_an_object(broker, tmp_path):
+    outbox = Outbox(f"sqlite:///{tmp_path}/shop.db", name="shop")
+    outbox.create_tables()
+    with closing(sqlite3.connect(tmp_path / "shop.db")) as db, db:
+        assert outbox.send(db, "invoices", INVOICE, key=7, headers=BY, id="w1")
+        assert not outbox.send(db, "invoices", INVOICE, key="7", id="w1")
+
+    broker.run(outbox.relay(), timeout_s=120)
 
     assert sent(broker) == [SENT]
 
@@ -105,7 +119,7 @@ def test_read_infers_the_types_that_were_sent(broker):
             "zip": "01067",
             "lines": [{"item": "tea", "price": Decimal(text)}],
         }
-        for text in ("12.5", "3", "-0.125")
+        for text in ("12.5", "3", "-0.125", "1E+3", "0E-8", "1.5E-7")
     ]
     for value in values:
         broker.produce("invoices", value)

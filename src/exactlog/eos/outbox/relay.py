@@ -19,7 +19,7 @@ from exactlog.core.model.flags import check_flags
 from exactlog.eos.blocks import uninterrupted
 from exactlog.eos.outbox.job import RelayJob, RelayMetrics
 from exactlog.eos.runtime.interruptions import raising_interruptions
-from exactlog.eos.runtime.settings import MARK_TOPIC_PREFIX, client_settings
+from exactlog.eos.runtime.settings import MARK_TOPIC_PREFIX, client_settings, has_address
 from exactlog.eos.runtime.sigterm import stopping_on_sigterm
 from exactlog.eos.runtime.status import ProcessorStatus
 from exactlog.extras import naming_missing_extra
@@ -40,7 +40,7 @@ class Relay:
     def __init__(
         self,
         database: object,
-        config: str | Mapping[str, Any],
+        config: str | Mapping[str, Any] | None,
         *,
         name: str,
         takeover_s: float,
@@ -51,10 +51,11 @@ class Relay:
             _, librdkafka = import_module("confluent_kafka").libversion()
         topic = MARK_TOPIC_PREFIX + name
         settings = client_settings(config, group=topic, name=None, librdkafka=librdkafka)
-        given = () if isinstance(config, str) else config
+        given = () if config is None or isinstance(config, str) else config
         settings.producer.update({key: value for key, value in _PRODUCER_DEFAULTS.items() if key not in given})
         settings.producer["transactional.id"] = topic
         settings.producer["delivery.report.only.error"] = False  # a mark's offset is in its report
+        self._has_address = has_address(config)
         self._new_job = partial(
             RelayJob, database, settings, name=name, takeover_s=takeover_s, poll_s=poll_s, clock=clock
         )
@@ -112,6 +113,23 @@ class Relay:
     def metrics(self) -> RelayMetrics:
         """Its counts and the oldest row's age. `metrics.snapshot()` returns the value of every series by name."""
         return self._own_job().metrics
+
+    @contextmanager
+    def _redirected(self, connection: Mapping[str, Any], clock: Clock | None = None) -> Iterator[None]:
+        """Give the runs within a block another broker, and perhaps its clock."""
+        job = self._own_job()
+        if self._running:
+            raise ConfigError("the relay is already running", hint="Stop it first.")
+        own = job.settings, job.clock
+        try:
+            job.settings, job.clock = job.settings.redirected(connection), clock or job.clock
+            yield
+        finally:
+            job.settings, job.clock = own
+
+    def _describe_state(self) -> str:
+        reason = self.status().waiting_for or "its rows to be published, or for another relay's lease"
+        return f"{self._job.waits.worker} {f'waits for {reason}' if self._running else 'is not running'}"
 
     def _reset(self) -> None:
         self._job = self._new_job()

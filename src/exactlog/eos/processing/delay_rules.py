@@ -6,6 +6,7 @@ once like any other input.
 """
 
 from collections.abc import Mapping, Sequence
+from copy import copy
 from math import ceil
 from time import time
 from typing import Any
@@ -35,6 +36,12 @@ class Delays:
     @property
     def has_test_clock(self) -> bool:
         return self._clock is not None
+
+    def with_clock(self, clock: Clock | None) -> Delays:
+        """Return the same delays, measured by another clock if there is one."""
+        other = copy(self)
+        other._clock = clock or self._clock  # noqa: SLF001  the same class
+        return other
 
     def now_ms(self) -> int:
         return int(time() * 1000) if self._clock is None else self._clock.now_ms()

@@ -1,5 +1,6 @@
 """Derives the settings of a processor's clients from the user's, and rejects unsafe ones."""
 
+import os
 import re
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
@@ -13,6 +14,9 @@ from exactlog.keepalive import silence_s_max
 
 NAME: Final = re.compile(r"[a-zA-Z0-9._-]{1,249}")  # Kafka's rule for topics and static members
 MARK_TOPIC_PREFIX: Final = "exactlog-outbox-"  # followed by the name of an outbox
+_ADDRESS_DEFAULT: Final = "127.0.0.1:9092"
+_ADDRESS_KEYS: Final = ("bootstrap.servers", "metadata.broker.list")
+_CONNECTION_PREFIXES: Final = (*_ADDRESS_KEYS, "security.", "ssl.", "sasl.", "enable.ssl.", "enable.sasl.", "oauth")
 _TRUE: Final = ("true", "t", "1")
 _FALSE: Final = ("false", "f", "0")
 _EARLIEST: Final = ("earliest", "smallest", "beginning")
@@ -68,6 +72,15 @@ class ClientSettings(NamedTuple):
     consumer: dict[str, Any]
     admin: dict[str, Any]
 
+    def redirected(self, connection: Mapping[str, Any]) -> ClientSettings:
+        """Return the settings for another broker, which never gets the first one's credentials."""
+        connection = with_token_file(_as_settings(connection))
+
+        def moved(own: dict[str, Any]) -> dict[str, Any]:
+            return {key: each for key, each in own.items() if not key.startswith(_CONNECTION_PREFIXES)} | {**connection}
+
+        return ClientSettings(moved(self.producer), moved(self.consumer), moved(self.admin))
+
 
 def matches(subscription: str, topic: str) -> bool:
     """Return whether librdkafka subscribes to a topic for an entry of `topics`. `^` begins a regular expression."""
@@ -92,11 +105,17 @@ def uses_classic_protocol(consumer: Mapping[str, Any]) -> bool:
     return str(consumer.get("group.protocol", "classic")).lower() == "classic"
 
 
+def has_address(config: str | Mapping[str, Any] | None) -> bool:
+    return config is not None and any(key in _as_settings(config) for key in _ADDRESS_KEYS)
+
+
 def client_settings(
-    config: str | Mapping[str, Any], *, group: str, name: str | None, librdkafka: int
+    config: str | Mapping[str, Any] | None, *, group: str, name: str | None, librdkafka: int
 ) -> ClientSettings:
     """Return the settings of the clients, for this version of librdkafka. Raises `ConfigError`."""
-    config = _as_settings(config)
+    config = _as_settings({} if config is None else config)
+    if not has_address(config):
+        config = {**config, **_as_settings(os.environ.get("EXACTLOG_BOOTSTRAP") or _ADDRESS_DEFAULT)}
     _check(config, group)
     config = with_token_file(config)
     common: dict[str, Any] = {

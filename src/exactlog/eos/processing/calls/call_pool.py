@@ -4,7 +4,6 @@ A call shares nothing with the processor's loop but its record and the queue for
 partitions needs no lock.
 """
 
-import inspect
 import queue
 from asyncio import CancelledError
 from collections.abc import Callable
@@ -17,6 +16,7 @@ from typing import Final, TypeAlias
 from exactlog.concurrency.handler_threads import handler_thread
 from exactlog.eos.processing.calls.caller import CallResults, HandlerCaller
 from exactlog.eos.processing.calls.event_loops import SubmitCoroutine
+from exactlog.eos.processing.calls.handlers import is_async
 from exactlog.eos.processing.input.call_order import Call
 from exactlog.eos.processing.input.partition import PendingRecord
 
@@ -39,7 +39,7 @@ class CallPool:
         self._caller = caller
         self._submit = submit
         # Any other callable may block, so it gets a thread. If it returns an awaitable, that thread waits for it.
-        self._is_async = inspect.iscoroutinefunction(handle) or inspect.iscoroutinefunction(type(handle).__call__)
+        self._is_async = is_async(handle)
         self._results: queue.SimpleQueue[tuple[RecordCall, CallResults]] = queue.SimpleQueue()
         self._work: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
         self._threads: list[Thread] = []

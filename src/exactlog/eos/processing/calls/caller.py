@@ -93,7 +93,7 @@ class HandlerCaller:
             return CallResults([(record, SkippedOutput())])
         if headers and is_foreign(job.options, shown):
             return CallResults([], foreign_retry_error(job.options, shown))
-        transaction = ProcessorTransaction()
+        transaction = ProcessorTransaction(None, shown)
         outputs = transaction._outputs
         reference = weakref.ref(transaction)
         began = monotonic()
@@ -164,7 +164,7 @@ class HandlerCaller:
                 continue
             if headers and is_foreign(job.options, shown):
                 return CallResults(handled, foreign_retry_error(job.options, shown))
-            transaction = ProcessorTransaction(db)
+            transaction = ProcessorTransaction(db, shown)
             outputs = transaction._outputs
             running_calls[call_id] = (record, now, thread_id)
             span = None if tracer is None else tracer.begin(record, headers)

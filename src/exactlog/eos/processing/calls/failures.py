@@ -8,18 +8,21 @@ from exactlog.core.group.share.dead_letter_format import processor_letter_header
 from exactlog.eos.errors import RecordFailedError
 from exactlog.eos.processing.batch import DeadLetterOutput, RetryOutput
 from exactlog.eos.processing.calls.foreign_retries import ForeignRetryError
+from exactlog.eos.processing.calls.handlers import InvalidValueError
 from exactlog.eos.processing.options import ProcessorOptions
 from exactlog.eos.processing.records import Record, RecordList
 from exactlog.eos.runtime.interruptions import OutputRejectedError
 from exactlog.eos.runtime.output import ANY_PARTITION, CURRENT_TIME
 
 _REASON_CHARACTERS_MAX: Final = 1_000
+FINAL_ERRORS: Final = (ForeignRetryError, InvalidValueError)
+"""Each further call would fail in the same way."""
 LETTER_HINT: Final = "Make that topic accept it."
 
 
 def next_step(options: ProcessorOptions, record: Record, error: BaseException) -> str | None:
     """Return the retry topic in which a failed record waits, or None if it gets no further call."""
-    return None if isinstance(error, ForeignRetryError) else options.delays.next_retry_topic(record)
+    return None if isinstance(error, FINAL_ERRORS) else options.delays.next_retry_topic(record)
 
 
 def failure_output(options: ProcessorOptions, record: Record, error: BaseException) -> DeadLetterOutput:
@@ -50,9 +53,10 @@ def failure_output(options: ProcessorOptions, record: Record, error: BaseExcepti
 
 
 def is_outage(options: ProcessorOptions, error: BaseException) -> bool:
-    """Return whether a failed call is repeated without a limit. `wait_on` never covers rejected output."""
+    """Return whether a failed call is repeated without a limit. `wait_on` never covers a bad value or output."""
     worker = WorkerKind.PROCESSOR_WITH_RETRY_STEPS if options.delays.steps_ms else WorkerKind.PROCESSOR
-    return reaction_to(error, worker, options.wait_on) is Reaction.WAIT and not isinstance(error, OutputRejectedError)
+    is_records_fault = isinstance(error, OutputRejectedError | InvalidValueError)
+    return reaction_to(error, worker, options.wait_on) is Reaction.WAIT and not is_records_fault
 
 
 def describe(record: Record) -> str:

@@ -51,7 +51,7 @@ async def _wait_for_senders(
     deadline = monotonic() + GRACE_S
     senders: list[asyncio.Task[Any]] = []
     while transaction() is not None and (pending := [each for each in tasks if not (each.done() or each.cancelling())]):
-        shared = _shared_objects(job.options.handle)
+        shared = {each for function in job.options.functions for each in _shared_objects(function)}
         holders = [each for each in pending if _holds(each, transaction(), shared)]
         # A task that a running sender has started is that sender's own concern, and so is its exception.
         if all(each.done() for each in senders):

@@ -12,9 +12,10 @@ A list of one is just its record, so it takes the same path as with `handle=`: r
 
 from collections.abc import Callable, Sequence
 from time import monotonic
+from typing import Any, cast
 
 from exactlog.core.group.retry_format import retry_step_of
-from exactlog.eos.processing.batch import BATCH_BYTES_MAX, Handled
+from exactlog.eos.processing.batch import BATCH_BYTES_MAX, Handled, ProcessorTransaction
 from exactlog.eos.processing.calls.caller import CallResults, HandlerCaller
 from exactlog.eos.processing.calls.event_loops import RunCoroutine
 from exactlog.eos.processing.calls.failures import is_outage
@@ -51,8 +52,13 @@ class ListCaller(HandlerCaller):
         super().__init__(job, wait, needs_commit)
         self._undo = undo
         self._is_stale = is_stale
-        # The handler gets a copy, because it may sort or clear its list.
-        self._handler = lambda record, transaction: job.options.handle(list(records_of(record)), transaction)
+        self._handler = self._call
+
+    def _call(self, record: Record, transaction: ProcessorTransaction) -> object:
+        """Pass copies, because the handler may sort or clear its list."""
+        del transaction.record
+        transaction.records = cast("list[Any]", list(records_of(record)))
+        return self._job.options.handle(list(transaction.records), transaction)
 
     def handle(
         self,

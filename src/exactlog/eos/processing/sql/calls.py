@@ -45,6 +45,7 @@ from exactlog.eos.runtime.interruptions import (
 )
 from exactlog.eos.runtime.output import Output, output_bytes
 from exactlog.eos.runtime.output_checks import OutputValidator
+from exactlog.sql.call_sessions import drop_session, save_session
 from exactlog.sql.errors import RejectedError, SerializationError, SharedCommitError
 from exactlog.sql.failures import REPEATS_MAX, check_not_interrupted, exceeded_limit
 from exactlog.sql.guard import UNFINISHED
@@ -96,6 +97,7 @@ class SqlHandlerCaller:
         )
         self.clients: ClientPair | None = None  # the run's current ones
         self._attempted = CallResults([])
+        self._lent: object = None  # the connection of the last calls
         self._released: list[Output] | None = None  # identifies the last record whose savepoint may be released
 
     def handle(self, records: Sequence[Record], seconds: float) -> CallResults:
@@ -187,7 +189,11 @@ class SqlHandlerCaller:
                 self._released = None
                 self._reads.begin()
                 self._tables.begin()
-                outcome = self._attempted = self._calls.handle(records, seconds, connection, self._keep)
+                self._lent = connection
+                try:
+                    outcome = self._attempted = self._calls.handle(records, seconds, connection, self._keep)
+                finally:
+                    drop_session(connection)
                 if self._reads.is_call_stale:
                     outcome = self._attempted = self._undo_stale_call(outcome)
                 elif outcome.error is not None:
@@ -215,6 +221,7 @@ class SqlHandlerCaller:
 
     def _keep(self, outputs: list[Output]) -> None:
         """Complete a record. This fails if the handler has ended the transaction, or left it aborted."""
+        save_session(self._lent)
         self._database.guard.check()
         self._reads.end_call()
         if self._database.is_in_statement():
@@ -234,6 +241,7 @@ class SqlHandlerCaller:
 
     def _undo_list(self, outcome: CallResults) -> None:
         self._attempted = outcome
+        drop_session(self._lent)
         self._roll_back(outcome)
         self._database.execute(_SAVEPOINT)
 
