@@ -41,7 +41,8 @@ def with_outbox(url: str, address: str, topic: str, rows: int) -> None:
     outbox.create_tables()
     with psycopg.connect(url) as db:  # its trigger leaves a dead version of each row, as after a `send`
         insert = "INSERT INTO exactlog_outbox (created_ms, topic, key, value)"
-        db.execute(f"{insert} SELECT 1800000000000 + n, %s, {_BACKLOG} FROM generate_series(1, %s) n", [topic, rows])
+        now_ms = "extract(epoch FROM clock_timestamp()) * 1000"
+        db.execute(f"{insert} SELECT {now_ms}, %s, {_BACKLOG} FROM generate_series(1, %s) n", [topic, rows])
     _write_on_request(url, lambda db, value: outbox.send(db, topic, value, key="c"))
     outbox.relay(address).run()
 

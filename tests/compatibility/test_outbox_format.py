@@ -45,3 +45,27 @@ def test_state_of_a_later_format_is_rejected(shop, exactlog_own_broker):
 
     with pytest.raises(ExactlogError, match="has format 2"):
         shop.drain(exactlog_own_broker)
+
+
+@pytest.mark.peer
+@pytest.mark.parametrize("migration", ["create_tables", "schema_sql"])
+def test_old_trigger_works_until_its_owner_migrates_it(postgresql, exactlog_own_broker, caplog, migration):
+    shop = Shop(postgresql.create_database())
+    name = shop.url.rpartition("/")[2]
+    rights = "GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA public TO PUBLIC"
+    for statement in [*STORED["postgresql"], f"CREATE ROLE {name} LOGIN PASSWORD 'secret'", rights]:
+        shop.execute(statement)
+    limited = Shop(postgresql.url(name, user=name, password="secret"))
+    limited.outbox.create_tables()
+    limited.send("1")
+    limited.drain(exactlog_own_broker)
+    limited.send("2")
+
+    if migration == "create_tables":
+        shop.execute("CREATE SCHEMA tenant")
+        Shop(f"{shop.url}?options=-csearch_path%3Dtenant,public").outbox.create_tables()
+    else:
+        shop.execute("; ".join(shop.outbox.schema_sql()))
+    limited.drain(exactlog_own_broker)
+
+    assert (values(exactlog_own_broker), caplog.text.count("old trigger")) == (["1", "2"], 1)

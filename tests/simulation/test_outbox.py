@@ -13,6 +13,7 @@ pytestmark = pytest.mark.slow
 def test_fixed_seeds_on_sqlite_pass():
     output = simulate("outbox", "--seed", 0, "--seeds", 3)
     assert all(step in output for step in ("SIGKILL", "lose_responses", "restore_the_database", "restore_the_log"))
+    assert "merged rows" in output
 
 
 @pytest.mark.peer

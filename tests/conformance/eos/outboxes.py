@@ -102,6 +102,15 @@ def start():
                 each.stop()
 
 
+def tenant_of(shop, schema, *, age_s):
+    shop.execute(f'CREATE SCHEMA "{schema}"')
+    tenant = Shop(f"{shop.url}?options=-csearch_path%3D%22{schema}%22", name=schema)
+    tenant.outbox.create_tables()
+    tenant.send(schema)
+    tenant.execute(f"UPDATE exactlog_outbox SET created_ms = created_ms - {age_s * 1000}")
+    return tenant
+
+
 def values(broker, topic="orders", count=0):
     return [record.value.decode() for record in broker.records(topic, count, timeout_s=60)]
 

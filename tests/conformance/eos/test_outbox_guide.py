@@ -1,4 +1,4 @@
-"""The example and the alerts of docs/outbox.md."""
+"""The example and the alerts of docs/outbox.md, and the timeouts guide's handler behind an outbox."""
 
 import json
 import runpy
@@ -7,12 +7,12 @@ import subprocess
 import pytest
 from fastapi.testclient import TestClient
 
-from exactlog.eos import RecordFailedError
+from exactlog.eos import Processor, RecordFailedError
 from exactlog.monitoring import collector
 from tests.architecture.snippets import blocks
 from tests.architecture.tree import PROJECT
 from tests.conformance.eos import outboxes
-from tests.conformance.eos.outboxes import on_sqlite
+from tests.conformance.eos.outboxes import Shop, on_sqlite, values
 from tests.peers.debian_programs import unpacked
 from tests.peers.gate import skip_without_peer
 from tests.support.waiting import wait_until
@@ -33,6 +33,39 @@ def test_example_counts_a_repeated_webhook_once(broker, tmp_path, monkeypatch):
 
         assert [each.json()["is_new"] for each in results] == [True, False, True]
         assert (web.get("/totals/ada").json(), web.get("/livez").status_code) == (701, 200)
+
+
+@on_sqlite
+@pytest.mark.filterwarnings("ignore::ResourceWarning")  # the guide leaves its first connection to the collector
+@pytest.mark.parametrize(
+    ("paid_after_s", "is_worker_down", "outcomes"),
+    [(600, True, ["paid"]), (600, False, ["cancelled", "paid"]), (1_900, True, ["refunded"])],
+)
+def test_timeouts_guide_judges_a_payment_by_its_own_time(
+    shop, broker, tmp_path, monkeypatch, *, paid_after_s, is_worker_down, outcomes
+):
+    def run_books():
+        Processor(broker.bootstrap_servers, clock=broker.clock, **books).run(follow=False)
+
+    monkeypatch.chdir(tmp_path)
+    page = blocks((PROJECT / "docs/timeouts-and-retries.md").read_text())
+    (tmp_path / "books.py").write_text(next(each.text for each in page if "def book(" in each.text))
+    books, shop = runpy.run_path("books.py")["books"], Shop(shop.url, clock=broker.clock)
+    for topic in ("payments", "timeouts", "outcomes"):
+        broker.create_topic(topic)
+    ordered_ms = broker.clock.now_ms()
+    shop.send(json.dumps({"item": "tea", "at_ms": ordered_ms}))
+    shop.drain(broker)
+    run_books()
+    shop.send(json.dumps({"cents": 300, "at_ms": ordered_ms + paid_after_s * 1000}), topic="payments")
+    broker.clock.advance_ms(3_600_000)
+    if not is_worker_down:
+        run_books()
+
+    shop.drain(broker)
+    run_books()
+
+    assert values(broker, "outcomes") == outcomes
 
 
 @pytest.mark.peer

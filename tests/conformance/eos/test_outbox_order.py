@@ -10,7 +10,7 @@ import pytest
 from exactlog.eos import ConfigError, Outbox, Processor
 from exactlog.eos.outbox import rejections, timestamps
 from tests.conformance.eos import outboxes
-from tests.conformance.eos.outboxes import Shop, on_sqlite
+from tests.conformance.eos.outboxes import Shop, on_postgres, on_sqlite
 
 url, shop, broker, start = outboxes.url, outboxes.shop, outboxes.broker, outboxes.start
 
@@ -100,6 +100,19 @@ def test_timeout_from_an_outbox_follows_the_test_clock(shop, broker):
     assert fired == [[], [1]]
     with pytest.raises(ConfigError, match="clock"):
         Outbox(shop.url, name="shop", clock=time.time)
+
+
+@on_postgres
+def test_slow_commit_follows_a_row_of_another_key_that_was_sent_at_the_same_time(shop, broker, monkeypatch):
+    monkeypatch.setattr(timestamps, "_SPARE_STEPS", 0)
+    with shop.transaction() as slow:
+        shop.outbox.send(slow, "prices", "1", key="tea")
+        shop.send("0", topic="usage")
+        slow.execute("SELECT pg_sleep(1)")
+
+    shop.drain(broker)
+
+    assert broker.records("usage")[0].timestamp_ms < broker.records("prices")[0].timestamp_ms
 
 
 @pytest.mark.parametrize("seed", range(20))

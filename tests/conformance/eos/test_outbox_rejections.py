@@ -6,7 +6,10 @@ import pytest
 
 from exactlog.eos import RecordFailedError
 from exactlog.eos.outbox import rejections
+from exactlog.eos.outbox.marked_log import MarkedLog
 from exactlog.eos.outbox.tables import OutboxTables
+from exactlog.eos.runtime.admin import TopicAdmin
+from exactlog.testing import Broker
 from tests.conformance.eos import outboxes
 from tests.conformance.eos.outboxes import MARKS, QUICK, alter, metric, on_postgres, on_sqlite, values
 from tests.contract.permissions.rights import Rights, broker_with
@@ -112,6 +115,67 @@ def test_rejection_that_only_the_broker_knows_holds_back_only_its_row_or_topic(s
         assert values(broker) == ["1", "2", "3"]
         assert values(broker, "files") == (["other key"] if right == "write" else [])
         assert [each.key for each in shop.outbox.backlog().rejected] == [b"k"]
+
+
+def count_calls(monkeypatch, owner, name):
+    calls, method = [], getattr(owner, name)
+    monkeypatch.setattr(owner, name, lambda *args, **options: (calls.append(1), method(*args, **options))[1])
+    return calls
+
+
+@pytest.fixture
+def validating():
+    """A broker whose topic `invoices` accepts only records without a value, because no schema is registered."""
+    with Broker(registry=True) as broker:
+        broker.create_topic("invoices", 3, {"confluent.value.schema.validation": True})
+        broker.create_topic("orders")
+        yield broker
+
+
+@on_sqlite
+def test_many_rows_that_the_broker_rejects_take_few_producers(shop, validating, monkeypatch):
+    monkeypatch.setattr(rejections, "SEARCH_S", 600)
+    turns = count_calls(monkeypatch, MarkedLog, "open")
+    with shop.transaction() as db:
+        for number in range(80):
+            shop.outbox.send(db, "invoices", "bad" if number % 2 else None, key=str(number))
+    shop.send("free")
+
+    drain_the_rest(shop.relay(validating))
+
+    assert sorted(int(each.key) for each in validating.records("invoices")) == list(range(0, 80, 2))
+    assert [int(each.key) for each in shop.outbox.backlog().rejected] == list(range(1, 80, 2))
+    assert (values(validating), len(turns)) == (["free"], 3)
+
+    drain_the_rest(shop.relay(validating))
+    alter(validating, "invoices", {"confluent.value.schema.validation": "false"})
+    shop.drain(validating)
+
+    assert len(validating.records("invoices")) == 80
+
+
+@on_sqlite
+def test_unfinished_search_lets_other_keys_pass_and_keeps_the_order_of_its_own(shop, validating, monkeypatch):
+    monkeypatch.setattr(rejections, "SEARCH_S", 0)
+    for key in "ab":
+        shop.send("bad", topic="invoices", key=key)
+    shop.send("after its invoice", key="b")
+    shop.send("free")
+
+    drain_the_rest(shop.relay(validating))
+
+    assert values(validating) == ["free", "after its invoice"]
+
+
+@on_sqlite
+def test_many_large_rows_share_the_lookup_of_their_topic(shop, broker, monkeypatch):
+    lookups = count_calls(monkeypatch, TopicAdmin, "configs")
+    shop.send(*[LARGE] * 300, "free", key=None)
+
+    drain_the_rest(shop.relay(broker))
+
+    assert (values(broker), len(shop.outbox.backlog().rejected)) == (["free"], 300)
+    assert len(lookups) < 100
 
 
 @on_postgres

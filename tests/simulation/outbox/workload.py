@@ -1,7 +1,8 @@
 """One seed: an application, two relay processes and a broker, with faults between its writes.
 
 Each record's value starts with a serial number, and one writer commits them in that order. So the log is right if each
-key's numbers rise, and if it has every committed one that was not discarded or reported as lost.
+key's numbers rise, and if it has every committed one that was not discarded or reported as lost. A processor
+must also see each key's numbers rise across the two topics that reject nothing.
 """
 
 import multiprocessing
@@ -15,7 +16,7 @@ from contextlib import closing, suppress
 from itertools import count
 from random import Random
 
-from exactlog.eos import LogChangedError, RecordFailedError
+from exactlog.eos import LogChangedError, Processor, RecordFailedError
 from exactlog.testing import Broker
 from tests.conformance.eos.outboxes import Shop, alter
 from tests.simulation.outbox import relay_program
@@ -23,7 +24,8 @@ from tests.support.waiting import wait_until
 
 _PROCESSES = multiprocessing.get_context("forkserver")
 _PROCESSES.set_forkserver_preload([relay_program.__name__, "psycopg"])
-_TOPICS = ("orders", "files")
+_MERGED = ("prices", "usage")
+_TOPICS = ("orders", "files", *_MERGED)
 _REQUESTS = ("InitProducerId", "AddPartitionsToTxn", "Produce", "EndTxn")
 _CONFIG = {"flush.mode": "none", "offsets.topic.num.partitions": 1, "transaction.state.log.num.partitions": 1}
 _STEPS = 10
@@ -67,6 +69,7 @@ class Seed:
                 alter(self._broker, topic, {"max.message.bytes": "100000"})
             wait_until(lambda: self._supervise(is_calm=True) or self._shop.outbox.backlog().rows == 0)
             assert not self._missing(), f"lost: {sorted(self._missing())}"
+            self._check_merged_order()
         finally:
             is_over.set()
             thawing.join()
@@ -145,9 +148,9 @@ class Seed:
     def _write(self):
         random, sent, ids = self._random, set(), set()
         with closing(self._shop.connect()) as db:
-            for _ in range(random.randint(1, 6)):
+            for _ in range(random.randint(1, 10)):
                 topic, key, serial = random.choice(_TOPICS), random.choice([*"abcd", None]), next(self._serials)
-                value = str(serial).ljust(3_000 if random.random() < 0.02 else 0)
+                value = str(serial).ljust(3_000 if topic not in _MERGED and random.random() < 0.02 else 0)
                 change = (topic, key, random.randrange(30))
                 is_new = self._shop.outbox.send(db, topic, value, key=key, id=change[2])
                 assert is_new == (change not in self._ids | ids), f"send returned {is_new} for {change}"
@@ -170,6 +173,16 @@ class Seed:
         assert max(serials.values(), default=1) == 1, f"doubled: {serials.most_common(3)}"
         assert serials.keys() <= self._required | self._optional, "a rolled-back or discarded row is in the log"
         return set(serials)
+
+    def _check_merged_order(self):
+        by_key = defaultdict(list)
+
+        def note(record, _):
+            by_key[record.key()].append(int(record.value()))
+
+        Processor(self._broker.bootstrap_servers, group="books", topics=_MERGED, handle=note).run(follow=False)
+        assert all(each == sorted(each) for key, each in by_key.items() if key), f"merged out of order: {by_key}"
+        self.counts["merged rows"] += sum(map(len, by_key.values()))
 
     def _missing(self):
         waiting = {int(value) for (value,) in self._shop.execute("SELECT value FROM exactlog_outbox")}

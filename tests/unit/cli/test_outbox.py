@@ -9,7 +9,7 @@ from uuid import uuid4
 import pytest
 
 from demo.ports import reserve_ports
-from tests.conformance.eos.outboxes import Shop, values
+from tests.conformance.eos.outboxes import Shop, tenant_of, values
 from tests.http.support import Http
 
 
@@ -60,3 +60,13 @@ def test_relay_serves_its_probe_and_exits_on_sigterm(exactlog_broker, tmp_path):
             relay.terminate()
 
     assert (relay.returncode, shop.outbox.backlog().rows) == (0, 0)
+
+
+@pytest.mark.peer
+def test_status_names_a_schema_without_a_relay(run, postgresql):
+    shop = Shop(postgresql.create_database())
+    shop.outbox.create_tables()
+    tenant_of(shop, "acme", age_s=60)
+
+    assert run("outbox", "status", "--database", shop.url).value["schemas_without_relay"] == ["acme"]
+    assert "acme" in run("outbox", "status", "--database", shop.url, "-o", "table").out

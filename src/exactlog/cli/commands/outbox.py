@@ -9,6 +9,7 @@ from exactlog.cli.client import broker_url, client_properties
 from exactlog.cli.formats.output import write_line, write_object, write_rows
 from exactlog.cli.settings import Group, Settings
 from exactlog.core.model.errors import NotFoundError
+from exactlog.eos.outbox.other_schemas import OtherSchemas
 from exactlog.eos.outbox.outbox import Outbox
 from exactlog.eos.outbox.outbox_format import schema_statements
 from exactlog.eos.outbox.tables import OutboxTables
@@ -56,15 +57,21 @@ def relay(
 @_database
 @click.pass_obj
 def status(settings: Settings, /, *, database: str) -> None:
-    """Print the number of unpublished rows, the oldest one's age, and the first 1,000 rejected rows."""
+    """Print the number of unpublished rows, the oldest one's age, and the first 1,000 rejected rows.
+
+    It also names any other schema whose outbox has old rows and no relay.
+    """
     with OutboxTables(database).opened() as tables:
-        backlog = tables.backlog()
+        backlog = tables.backlog(OtherSchemas(tables).without_relay())
     rejected = [
         vars(row) | {"key": None if row.key is None else row.key.decode(errors="backslashreplace")}
         for row in backlog.rejected
     ]
     counts, output = {"rows": backlog.rows, "oldest_s": backlog.oldest_s}, settings.output_of_list()
-    write_object(counts | {"rejected": len(rejected) if output == "table" else rejected}, output=output)
+    fields: dict[str, object] = counts | {"rejected": len(rejected) if output == "table" else rejected}
+    if schemas := backlog.schemas_without_relay:
+        fields["schemas_without_relay"] = ", ".join(schemas) if output == "table" else schemas
+    write_object(fields, output=output)
     if rejected and output == "table":
         write_line("")
         write_rows(rejected, columns=("number", "topic", "key", "problem"), output=output)

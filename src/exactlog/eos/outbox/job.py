@@ -26,7 +26,7 @@ class RelayMetrics:
         self.published = registry.counter("exactlog_outbox_published_total", "Rows that are published.", labels)
         self.rejected = registry.gauge("exactlog_outbox_rejected_rows", "Rows that their topic rejects.", labels)
         registry.gauge("exactlog_outbox_oldest_seconds", "The oldest row's age, or 0.", labels, read=self._oldest_s)
-        text = "1 during an outage, while a row is rejected, and after a failure."
+        text = "1 during an outage, while a row is rejected or a schema lacks a relay, and after a failure."
         registry.gauge("exactlog_outbox_failing", text, labels, read=self._is_failing)
 
     def snapshot(self) -> dict[str, float]:

@@ -3,6 +3,7 @@
 import logging
 from collections.abc import Callable, Generator, Sequence
 from contextlib import closing
+from functools import partial
 from operator import itemgetter
 from time import monotonic, sleep
 from typing import Any, Final
@@ -23,6 +24,7 @@ _logger = logging.getLogger("exactlog.eos")
 
 _STEP_S: Final = 0.25
 _SKEW_MS_MAX: Final = 5_000
+_FRUITLESS_TRIALS_MAX: Final = 5
 _MARK_SETTINGS: Final = {"cleanup.policy": "compact", "min.compaction.lag.ms": str(7 * 86_400_000)}
 """The last mark never expires, and a week of earlier ones shows which rows of a restored database are published."""
 _BAD_TOPIC: Final = MISSING_TOPIC | {"TOPIC_AUTHORIZATION_FAILED", "TOPIC_EXCEPTION"}
@@ -39,7 +41,9 @@ class MarkedLog:
     `keep_alive` is called during long waits. It renews the lease, and raises an exception to end the wait.
 
     Attributes:
-        end_offset: the offset that the next mark must get.
+        end_offset: the lowest offset that the next mark can get.
+        has_failed_trial: whether `try_out` has met an error. A partition then misses sequence numbers, and would fail
+            this producer's next records.
     """
 
     def __init__(self, job: RelayJob, admin: TopicAdmin, keep_alive: Callable[[], None]) -> None:
@@ -49,6 +53,9 @@ class MarkedLog:
         self._keep_alive = keep_alive
         self._timeout_s: float = job.settings.producer["transaction.timeout.ms"] / 1000
         self._start_offset = self.end_offset = 0
+        self.has_failed_trial = False
+        self._fruitless_trials = 0
+        self._empty_gaps = {0}
         self._last_ms = 0  # the last mark's timestamp, which no earlier record of any relay exceeds
         certificates = CertificateWatch(job.settings.producer, job.waits)
         try:
@@ -80,12 +87,15 @@ class MarkedLog:
 
     def marks(self, offset: int) -> Generator[tuple[int, Mark]]:
         """Yield the committed marks from an offset on, each with its own offset."""
-        position, deadline = max(offset, self._start_offset), monotonic() + self._timeout_s
-        if position >= self.end_offset:
+        return self._read(max(offset, self._start_offset), self.end_offset, "read_committed")
+
+    def _read(self, position: int, end_offset: int, isolation: str) -> Generator[tuple[int, Mark]]:
+        if position >= end_offset:
             return
-        with closing(cimpl.Consumer(self._job.settings.consumer | {"fetch.wait.max.ms": 10})) as consumer:
+        deadline, settings = monotonic() + self._timeout_s, {"fetch.wait.max.ms": 10, "isolation.level": isolation}
+        with closing(cimpl.Consumer(self._job.settings.consumer | settings)) as consumer:
             consumer.assign([TopicPartition(self._topic, 0, position)])
-            while position < self.end_offset:
+            while position < end_offset:
                 self._keep_alive()
                 if monotonic() > deadline:
                     raise RestartNeededError(f"no mark has arrived from {self._topic} for {self._timeout_s:g} s")
@@ -129,18 +139,64 @@ class MarkedLog:
                 raise KafkaException(reports.undelivered[1])
         except KafkaException as failure:
             raise self._explained(failure.args[0], outputs) from failure
-        # The mark and its commit marker take one offset each. Any other offset means that the log went back, or has a
-        # mark that this relay has not compared.
-        if offsets != [self.end_offset]:
-            raise RestartNeededError(f"the mark was not acknowledged at offset {self.end_offset} of {self._topic}")
+        if not offsets or offsets[0] is None or not self._is_next(offsets[0]):
+            raise RestartNeededError(f"the mark was not acknowledged as the next one in {self._topic}")
         self._wait_until(last_ms)
         self._last_ms = last_ms
         producer.client.commit_transaction(self._timeout_s)
-        self.end_offset += 2
+        self.end_offset = offsets[0] + 2  # the commit marker takes an offset too
         return self.end_offset - 2
+
+    def try_out(self, outputs: Sequence[Output]) -> tuple[set[int], dict[int, OutputRejectedError]]:
+        """Send records in a transaction that aborts. Return the indexes of the accepted ones, and of the suspects.
+
+        A broker may name the invalid records, or fail all that it got together with one. The rest were not examined.
+        """
+        self._keep_alive()
+        producer, results = self.producer, dict[int, KafkaError | None]()
+
+        def on_delivery(index: int, error: KafkaError | None, record: Any) -> None:  # noqa: ANN401  a Message
+            producer.reports.on_delivery(error, record)
+            results[index] = error
+
+        producer.begin()
+        for index, (topic, value, key, _, time_ms, headers) in enumerate(outputs):
+            report = partial(on_delivery, index)
+            try:
+                producer.client.produce(topic, value, key, timestamp=time_ms, headers=headers, on_delivery=report)
+            except BufferError:
+                break
+            except KafkaException as failure:
+                results[index] = failure.args[0]
+                break
+        producer.flush(monotonic() + self._timeout_s)
+        cause = producer.abortable_error()
+        producer.client.abort_transaction(self._timeout_s)
+        producer.client.poll(0)
+        accepted = {index for index, error in results.items() if error is None}
+        errors = {index: error for index, error in results.items() if error and error.name() in _REJECTIONS}
+        if not errors and cause and cause.name() in _BAD_TOPIC:  # a denied topic's records are only purged
+            errors = dict.fromkeys(results.keys() - accepted, cause)
+        self.has_failed_trial |= len(accepted) < len(outputs)
+        self._fruitless_trials = 0 if accepted or errors else self._fruitless_trials + 1
+        if self._fruitless_trials > _FRUITLESS_TRIALS_MAX:
+            raise KafkaException(cause or KafkaError(KafkaError.REQUEST_TIMED_OUT))
+        return accepted, {index: _rejection(error) for index, error in errors.items()}
 
     def close(self) -> None:
         self.producer.close()
+
+    def _is_next(self, offset: int) -> bool:
+        """Return False if the log went back, or has a mark before this offset that the relay has not compared.
+
+        Some brokers, such as Redpanda, use further offsets in each transaction. So a gap of a new size is read once.
+        """
+        gap = offset - self.end_offset
+        if gap > 0 and gap not in self._empty_gaps:
+            with closing(self._read(self.end_offset, offset + 1, "read_uncommitted")) as marks:
+                if next(marks, (None,))[0] == offset:
+                    self._empty_gaps.add(gap)
+        return gap in self._empty_gaps
 
     def _wait_until(self, time_ms: int) -> None:
         if (ahead_ms := time_ms - self._job.now_ms()) > 0:
@@ -180,4 +236,8 @@ class MarkedLog:
             return KafkaException(error)
         if error.name() in TOO_LARGE and self.producer.shrink_batches(topic, outputs):
             return AbortedError(f"cannot send to {topic}: {error.str()}; the producer now sends smaller batches")
-        return (TopicRejectedError if error.name() in _BAD_TOPIC else OutputRejectedError)(error.str())
+        return _rejection(error)
+
+
+def _rejection(error: KafkaError) -> OutputRejectedError:
+    return (TopicRejectedError if error.name() in _BAD_TOPIC else OutputRejectedError)(error.str())

@@ -55,6 +55,7 @@ class OutputValidator:
 
     `blocking` calls a function that waits for the broker. `send_trial` sends one record in a transaction that aborts,
     and raises `OutputRejectedError` if the broker rejects it. Without it, a record of unknown size passes.
+    Settings may reject records for `current_s` after they were read.
     """
 
     def __init__(
@@ -65,8 +66,10 @@ class OutputValidator:
         now_ms: Callable[[], int],
         blocking: Callable[[Callable[[], Any]], Any],
         send_trial: Callable[[Output], None] = lambda _: None,
+        current_s: float = 0.0,
     ) -> None:
         self._admin = admin
+        self._current_s = current_s
         self._now_ms = now_ms
         self._blocking = blocking
         self._client_bytes_max = int(producer["message.max.bytes"]) - _CLIENT_FRAMING_BYTES
@@ -87,7 +90,7 @@ class OutputValidator:
             try:
                 rules = self._rules.get(topic)
                 problem = None if rules is None else self._problem(output, rules)
-                if problem not in {"", _UNKNOWN_SIZE}:  # only current settings may reject a record
+                if problem not in {"", _UNKNOWN_SIZE} and not self._are_current(rules):
                     rules = self._rules[topic] = self._look_up(topic)
                     problem = self._problem(output, rules)
             except (TypeError, ValueError) as error:
@@ -96,6 +99,9 @@ class OutputValidator:
                 self._request(partial(self._send_trial, output))
             elif problem:
                 raise OutputRejectedError(f"cannot send to {topic}: {problem}")
+
+    def _are_current(self, rules: _TopicLimits | None) -> bool:
+        return rules is not None and monotonic() < rules.expires_at - _RULES_AGE_S_MAX + self._current_s
 
     def _problem(self, output: Output, rules: _TopicLimits) -> str:
         _, value, key, partition, timestamp_ms, headers = output
