@@ -5,6 +5,7 @@ from typing import Final
 from bench.harness.rows import Section
 from bench.rows import (
     application_test,
+    archives,
     backlog_memory,
     backup,
     baseline,
@@ -61,6 +62,7 @@ SECTIONS: Final = (
     Section("Libraries", wal.ROWS),
     Section("Cost of features", security.ROWS),
     Section("Cost of features", backup.ROWS),
+    Section("Cost of features", archives.ROWS),
     Section("Cost of features", compaction.ROWS),
     Section("Cost of features", partition_age.ROWS),
     Section("HTTP", http.ROWS),

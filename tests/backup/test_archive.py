@@ -1,7 +1,6 @@
 """`topic trim --archive`: the archives and the topic hold each committed record exactly once."""
 
 import itertools
-import json
 import re
 import shutil
 import subprocess
@@ -9,22 +8,34 @@ import sys
 from unittest.mock import AsyncMock, Mock
 
 import pytest
-from confluent_kafka import Producer
 
-from exactlog.backup import archive_claim, archive_table, create_backup, restore_backup, uploader, verify_backup
+from exactlog.backup import archive_claim, archive_table, create_backup, restore_backup, verify_backup
 from exactlog.backup.archive import TopicArchiver
 from exactlog.backup.directory_store import DirectoryStore
 from exactlog.backup.location import open_store
-from exactlog.cli.main import main
 from exactlog.core.group.limits import purpose_label, purpose_note
 from exactlog.core.model.ids import TopicPartition
 from exactlog.errors import BackupConflictError, DamageError, DataLossError, NotFoundError, UnsupportedError
-from exactlog.pipeline import read_arrow
 from exactlog.testing import Broker, Security
+from tests.backup.archiving import (
+    PART_1,
+    archive,
+    begin_archive,
+    broker,
+    command,
+    fill,
+    live,
+    numbers,
+    rows,
+    small_objects,
+    values,
+)
 from tests.backup.support import contents, delete_topic, producer_of
 from tests.support.raw_client import RawClient
 from tests.support.raw_transactions import ABORT
 from tests.support.wrong_clock import with_client
+
+__all__ = ["archive", "broker", "small_objects"]
 
 USAGE = TopicPartition("usage", 0)
 KILLED_AT_WRITE = """
@@ -42,67 +53,6 @@ sys.exit(main(sys.argv[2:]))
 """
 
 
-@pytest.fixture
-def broker():
-    with Broker() as broker:
-        yield broker
-
-
-@pytest.fixture
-def archive(broker, tmp_path, capsys):
-    """Archive up to a position, and return the new start offsets or the error's code."""
-
-    def run(to, name="first", *flags, topic="usage"):
-        url = name if "://" in name else tmp_path / name
-        code = command(run.broker, "topic", "trim", topic, "--to", to, "--archive", url, "--yes", "--json", *flags)
-        printed = capsys.readouterr()
-        run.messages = printed.err
-        if code:
-            return json.loads(printed.err.splitlines()[-1])["error"]["code"]
-        return [row["log_start_offset"] for row in json.loads(printed.out)]
-
-    run.broker = broker
-    return run
-
-
-@pytest.fixture
-def small_objects(monkeypatch):
-    monkeypatch.setattr(archive_table, "EXTENT_BYTES_MAX", 200)
-    monkeypatch.setattr(archive_table, "_SEGMENT_BYTES", 500)
-    monkeypatch.setattr(archive_table, "_INDEX_INTERVAL_BYTES", 100)
-    monkeypatch.setattr(uploader, "LARGE_EXTENT_BYTES", 200)
-
-
-def command(broker, *words):
-    return main([*map(str, words), "-b", broker.bootstrap_servers])
-
-
-def numbers(start, stop):
-    return [b"%d" % number for number in range(start, stop)]
-
-
-def fill(broker, values, *, per_batch=4, **settings):
-    """Write values whose timestamps are their numbers, in seconds after one day."""
-    producer = Producer({**broker.client_config(), "linger.ms": 1000, **settings})
-    for count, value in enumerate(values, start=1):
-        producer.produce("usage", value, key=value, headers={"n": value}, timestamp=(86_400 + int(value)) * 1000)
-        if count % per_batch == 0:
-            assert producer.flush(60) == 0
-    assert producer.flush(60) == 0
-
-
-def rows(**log):
-    return read_arrow(**log).read_all().to_pylist()
-
-
-def values(path, **options):
-    return [row["value"] for row in rows(path=path, **options)]
-
-
-def live(broker, topic="usage"):
-    return [row["value"] for row in rows(bootstrap=broker.bootstrap_servers, topics=[topic])]
-
-
 @pytest.mark.usefixtures("small_objects")
 @pytest.mark.parametrize("codec", ["none", "zstd"])
 def test_archives_and_topic_hold_each_record_once_although_the_ends_divide_batches(broker, archive, tmp_path, codec):
@@ -113,7 +63,7 @@ def test_archives_and_topic_hold_each_record_once_although_the_ends_divide_batch
     assert [archive(end, name) for name, end in parts.items()] == [[9], [10], [50]]
 
     found = [row for name in parts for row in rows(path=tmp_path / name)]
-    found += rows(bootstrap=broker.bootstrap_servers, topics=["usage"])
+    found += rows(bootstrap=broker.bootstrap_servers, topics=["usage"], archives=False)
     columns = ("offset", "timestamp", "key", "value", "headers")
     assert [[row[each] for each in columns] for row in found] == [[row[each] for each in columns] for row in whole]
     assert [verify_backup(tmp_path / name).records for name in parts] == [9, 1, 40]
@@ -198,15 +148,17 @@ def test_command_that_fails_at_any_write_trims_nothing_and_its_repeat_keeps_the_
         assert live(broker, topic) == numbers(0, 12)
         earlier = contents(tmp_path / topic)
 
-        assert archive("end", topic, topic=topic) == [10]
+        end = 10 if (tmp_path / topic / PART_1 / "exactlog-backup.json").exists() else 12
 
-        assert (values(tmp_path / topic), live(broker, topic)) == (numbers(0, 10), numbers(10, 12))
+        assert archive("end", topic, topic=topic) == [end]
+
+        assert (values(tmp_path / topic), live(broker, topic)) == (numbers(0, end), numbers(end, 12))
         assert earlier.items() <= contents(tmp_path / topic).items()
     assert failing > 6
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("write", [1, 2, 3, 4])
+@pytest.mark.parametrize("write", [3, 4, 5, 6, 7])
 def test_killed_command_finishes_when_it_is_repeated(broker, archive, tmp_path, write):
     fill(broker, numbers(0, 8))
     words = ["topic", "trim", "usage", "--to", "6", "--archive", tmp_path / "first", "--yes"]
@@ -220,14 +172,16 @@ def test_killed_command_finishes_when_it_is_repeated(broker, archive, tmp_path, 
     assert values(tmp_path / "first") == numbers(0, 6)
 
 
-def test_finished_archive_accepts_a_repeat_but_no_further_records(broker, archive, tmp_path):
+def test_finished_archive_accepts_a_repeat_and_takes_further_records_as_a_new_part(broker, archive, tmp_path):
     fill(broker, numbers(0, 8))
     archive(4)
     stored = contents(tmp_path / "first")
 
-    assert (archive(4), archive(6)) == ([4], "backup-conflict")
+    assert (archive(4), contents(tmp_path / "first")) == ([4], stored)
+    assert archive(6) == [6]
 
-    assert (contents(tmp_path / "first"), live(broker)) == (stored, numbers(4, 8))
+    assert stored.items() < contents(tmp_path / "first").items()
+    assert (values(tmp_path / "first"), live(broker)) == (numbers(0, 6), numbers(6, 8))
 
 
 def test_nothing_is_trimmed_or_readable_if_the_store_changes_a_byte(broker, archive, tmp_path, monkeypatch):
@@ -235,7 +189,7 @@ def test_nothing_is_trimmed_or_readable_if_the_store_changes_a_byte(broker, arch
     create = DirectoryStore.create
 
     def corrupting(store, name, content):
-        return create(store, name, content.replace(b"\x027", b"\x028") if name.startswith("data/") else content)
+        return create(store, name, content.replace(b"\x027", b"\x028") if "/data/" in name else content)
 
     monkeypatch.setattr(DirectoryStore, "create", corrupting)
 
@@ -249,25 +203,11 @@ def test_verify_finds_a_missing_object(broker, archive, tmp_path):
     fill(broker, numbers(0, 8))
     archive("end")
 
-    for path in sorted((tmp_path / "first" / "data").iterdir()):
+    for path in sorted((tmp_path / "first" / PART_1 / "data").iterdir()):
         path.rename(tmp_path / "aside")
         with pytest.raises(DamageError, match=path.name):
             verify_backup(tmp_path / "first")
         (tmp_path / "aside").rename(path)
-
-
-def begin_archive(archive, monkeypatch, *arguments):
-    """Leave a whole archive whose trim has not happened."""
-    create = DirectoryStore.create
-
-    def create_and_fail(store, name, content):
-        create(store, name, content)
-        if name.startswith("cuts/"):
-            raise OSError("the process ends here")
-
-    with monkeypatch.context() as patched:
-        patched.setattr(DirectoryStore, "create", create_and_fail)
-        assert isinstance(archive(*arguments), str)
 
 
 def test_new_archive_is_rejected_until_a_published_one_has_trimmed_its_records(broker, archive, tmp_path, monkeypatch):
@@ -307,19 +247,21 @@ def test_archives_that_claim_at_the_same_moment_conflict_only_in_the_same_partit
     broker.create_topic("usage", partitions=2)
     for partition in (0, 1):
         broker.produce("usage", b"%d" % partition, partition=partition)
-    check = archive_claim.require_unclaimed
+    load = archive_claim.load_archives
 
-    async def check_before_another_archive(client, plan, url):
-        await check(client, plan, url)
-        monkeypatch.setattr(archive_claim, "require_unclaimed", check)
-        other = TopicArchiver(client, open_store(tmp_path / "second"), say=Mock())
-        other_plan = await other.plan("usage", {TopicPartition("usage", other_partition): 1})
-        await other.move(other_plan, confirm=AsyncMock(), progress=Mock())
+    async def load_before_another_archive(client, topic_id):
+        loaded = await load(client, topic_id)
+        if (tmp_path / "first" / PART_1 / "data").exists():  # This load is the claim's.
+            monkeypatch.setattr(archive_claim, "load_archives", load)
+            other = TopicArchiver(client, open_store(tmp_path / "second"), say=Mock())
+            job = await other.plan("usage", {TopicPartition("usage", other_partition): 1})
+            await other.move(job, confirm=AsyncMock(), progress=Mock())
+        return loaded
 
-    monkeypatch.setattr(archive_claim, "require_unclaimed", check_before_another_archive)
+    monkeypatch.setattr(archive_claim, "load_archives", load_before_another_archive)
 
     assert archive("end", "first", "-p", "0") == expected
-    assert (tmp_path / "first" / "cuts").exists() == (expected == [1])
+    assert (tmp_path / "first" / PART_1 / "cuts").exists() == (expected == [1])
     assert values(tmp_path / "second") == [b"%d" % other_partition]
 
 
@@ -359,7 +301,7 @@ def test_deleted_archive_can_begin_again_in_place_or_by_the_hint(broker, archive
 def test_archive_that_was_moved_after_its_claim_can_be_finished(broker, archive, tmp_path, monkeypatch):
     fill(broker, numbers(0, 8))
     begin_archive(archive, monkeypatch, 4)
-    shutil.rmtree(tmp_path / "first" / "cuts")
+    shutil.rmtree(tmp_path / "first" / PART_1 / "cuts")
     (tmp_path / "first").rename(tmp_path / "moved")
 
     assert archive(4, "moved") == [4]
@@ -369,10 +311,10 @@ def test_group_of_the_claims_is_explained(broker, archive):
     fill(broker, numbers(0, 2))
     archive(1)
 
-    [group] = with_client(broker, lambda client: client.list_groups())
+    groups = [each.group_id for each in with_client(broker, lambda client: client.list_groups())]
 
-    assert purpose_label(group.group_id) == "archive progress"
-    assert "newest archive" in purpose_note(group.group_id)
+    assert list(map(purpose_label, groups)) == ["archive progress"] * 2
+    assert all("a topic's archives" in purpose_note(each) for each in groups)
     assert purpose_label("exactlog-sink-archive-job") == "sink or load progress"
 
 
@@ -424,7 +366,7 @@ def test_archive_that_frees_nothing_suggests_one_that_frees_the_segment_and_lose
     assert "frees none" in archive.messages
     [suggested] = re.findall("`exactlog (topic trim .*)`", archive.messages)
 
-    assert command(broker, *suggested.replace("NEW_URL", str(tmp_path / "second")).split(), "--yes") == 0
+    assert command(broker, *suggested.replace("URL", str(tmp_path / "second")).split(), "--yes") == 0
 
     assert (values(tmp_path / "first") + values(tmp_path / "second"), live(broker)) == (numbers(0, 8), [])
 
@@ -480,7 +422,7 @@ def test_no_backup_writes_to_an_archive(archive, tmp_path, is_finished):
         fill(archive.broker, numbers(0, 2))
         archive("end")
     if not is_finished:
-        shutil.rmtree(tmp_path / "first" / "cuts")
+        shutil.rmtree(tmp_path / "first" / PART_1 / "cuts")
     stored = contents(tmp_path / "first")
 
     with pytest.raises(BackupConflictError, match="archive"):

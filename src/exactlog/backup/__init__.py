@@ -14,8 +14,9 @@ if TYPE_CHECKING:
         BackupUrlError,
         DirectoryNotEmptyError,
     )
+    from exactlog.backup.listing import list_cuts
     from exactlog.backup.offline import create_backup
-    from exactlog.backup.reader import CutSummary, list_cuts
+    from exactlog.backup.reader import CutSummary
     from exactlog.backup.restore import restore_backup
     from exactlog.backup.verify import VerifiedBackup, verify_backup
 
@@ -39,8 +40,9 @@ _NAMES_BY_MODULE = {
         "BackupUrlError",
         "DirectoryNotEmptyError",
     ],
+    "exactlog.backup.listing": ["list_cuts"],
     "exactlog.backup.offline": ["create_backup"],
-    "exactlog.backup.reader": ["CutSummary", "list_cuts"],
+    "exactlog.backup.reader": ["CutSummary"],
     "exactlog.backup.restore": ["restore_backup"],
     "exactlog.backup.verify": ["VerifiedBackup", "verify_backup"],
 }

@@ -1,30 +1,47 @@
-"""Moves a topic's oldest records to an archive: a backup with one cut, which holds one range of one topic.
+"""Moves a topic's oldest records to the next part of an archive: a backup with one cut, which holds one range.
 
 The records come from fetches, so the broker needs neither a backup nor room on its disk.
 
 The invariant is that a record is trimmed only after its copy has been read back. The steps are:
 
-1. Take the location with a label that holds the plan. A repeated command follows that plan and not its own, because
-   `@-90d` means a later time on each run.
+1. Take the part's number with a label that holds the plan. A repeated command follows that plan and not its own,
+   because `@-90d` means a later time on each run.
 2. Upload the objects, and read them all back. Their names and bytes follow from the plan, so a repeated command, or a
-   second one at the same time, keeps those that exist. Nothing ever deletes an object.
-3. Claim the range in the broker, create the manifest, and trim to exactly its offsets.
+   second one at the same time, keeps those that exist. It never deletes an object.
+3. Claim the range in the broker, create the manifest, record the part in the broker, and trim to exactly its offsets.
 
-Readers see the archive from step 3 on. So a command that fails earlier leaves no second copy that they could count.
+Readers see the part from step 3 on. So a command that fails earlier leaves no second copy that they could count.
+
+A restore of the broker brings archived records back, and takes back what the broker knew of their parts. The location
+still knows them, so they are read back and trimmed again without a copy. But a restored log also reuses the offsets
+that it has lost, so each part must match the log's topic id and epochs.
 """
 
 import asyncio
+import shlex
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import TypeAlias
+from uuid import UUID
 
-from exactlog.backup.archive_claim import claim_range, require_permission_to_claim, require_unclaimed
-from exactlog.backup.archive_plan import NEW_LOCATION, check_log, new_plan, read_plan
+from msgspec import Struct
+from msgspec.structs import replace
+
+from exactlog.backup.archive_claim import (
+    TopicArchives,
+    forgetting_command,
+    load_archives,
+    require_permission_to_claim,
+    update_archives,
+)
+from exactlog.backup.archive_location import NEW_LOCATION, ArchiveLocation, describe_location
+from exactlog.backup.archive_plan import blocking, check_log, end_of_run, new_plan
 from exactlog.backup.archive_table import ArchiveTable
 from exactlog.backup.errors import BackupConflictError
+from exactlog.backup.location import open_store
 from exactlog.backup.object_store import ObjectStore
 from exactlog.backup.parallel import on_daemon_thread
-from exactlog.backup.reader import BackupReader, CutPrunedError
 from exactlog.backup.uploader import Uploader
 from exactlog.backup.verify import verify_archive
 from exactlog.client.ports import Client, TopicDescription
@@ -32,13 +49,12 @@ from exactlog.core.backup.backup_format import (
     ARCHIVE_CUT,
     CUTS,
     DATA,
-    LABEL_NAME,
+    ArchivePart,
     ArchivePlan,
     Manifest,
     PartitionEntry,
     StoredCatalog,
     StoredTopic,
-    encode_archive_label,
     encode_document,
     encode_manifest,
     print_cut_name,
@@ -47,13 +63,40 @@ from exactlog.core.deltalog.commit_format import FORMAT_VERSION, TableMetadata
 from exactlog.core.deltalog.timestamps import format_timestamp
 from exactlog.core.log.positions import EpochStart
 from exactlog.core.model.error_code import ErrorCode
-from exactlog.core.model.errors import DamageError, DataLossError, KafkaError, NotFoundError, OffsetOutOfRangeError
+from exactlog.core.model.errors import (
+    DamageError,
+    DataLossError,
+    KafkaError,
+    NotFoundError,
+    OffsetOutOfRangeError,
+    UnsupportedError,
+)
 from exactlog.core.model.ids import Offset, TimestampMs, TopicPartition
 from exactlog.core.model.topic_name import SCHEMAS_TOPIC
 
 Offsets: TypeAlias = Mapping[TopicPartition, Offset]
 StepProgress: TypeAlias = Callable[[str, int, int], None]
 """Receives the unit of the current step, the finished amount and the total."""
+
+
+class ArchiveJob(Struct, frozen=True, kw_only=True):
+    """The work of one command.
+
+    Attributes:
+        parts: the location's finished parts.
+        plan: the plan of the part after them, if there is one to write.
+        held: the finished parts, of any location, whose records the topic still has.
+        ends: the offsets to which the topic is trimmed.
+        is_first: whether the broker knows no archived record of the topic yet.
+    """
+
+    topic: str
+    topic_id: UUID
+    parts: Sequence[ArchivePart]
+    plan: ArchivePlan | None
+    held: Sequence[tuple[ArchiveLocation, ArchivePart]]
+    ends: Offsets
+    is_first: bool
 
 
 class TopicArchiver:
@@ -65,117 +108,219 @@ class TopicArchiver:
 
     def __init__(self, client: Client, store: ObjectStore, *, say: Callable[[str], None]) -> None:
         self._client = client
-        self._store = store
-        self._reader = BackupReader(store)
+        self._location = ArchiveLocation(store)
+        self._url = store.url
         self._say = say
 
-    async def plan(self, topic: str, ends: Offsets) -> ArchivePlan | None:
-        """Return the plan that `move` must follow, or None if there is nothing to move. It writes nothing.
+    async def plan(self, topic: str, ends: Offsets) -> ArchiveJob | None:
+        """Return the job that `move` must do, or None if there is nothing to trim. It writes nothing.
 
         Raises:
             UnsupportedError: such a topic cannot be archived.
             BackupConflictError: the location cannot take this range, or another archive has some of its records.
-            LogChangedError: it holds an archive of another topic with this name.
+            LogChangedError: the location has other records at the topic's offsets.
         """
-        url = self._store.url
-        wanted = await new_plan(self._client, await self._client.describe_topic(topic), ends, self._say)
-        has_records = any(each.start_offset < each.end_offset for each in wanted.ranges)
-        begun = await _blocking(partial(read_plan, self._store))
-        if begun is None:
-            await require_unclaimed(self._client, wanted, url)
-            return wanted if has_records else None
-        if begun.topic != topic:
-            raise BackupConflictError(f"{url} holds an archive of topic {begun.topic}", hint=NEW_LOCATION)
-        histories = await check_log(self._client, begun, url)
-        if await self._published() is None:
-            await require_unclaimed(self._client, begun, url)
-        elif all(histories[name].start_offset >= end for name, end in begun.ends.items()):
-            if has_records:
-                raise BackupConflictError(
-                    f"the archive at {url} is finished, and cannot take more records", hint=NEW_LOCATION
-                )
+        described = await self._client.describe_topic(topic)
+        if described.topic_id is None:
+            raise UnsupportedError(f"cannot archive topic {topic}, because the broker reports no topic ids")
+        await blocking(self._location.require_usable)
+        parts = await blocking(self._location.parts)
+        begun = await blocking(partial(self._location.unfinished, parts))
+        if (first := parts[0].plan if parts else begun) is not None and first.topic != topic:
+            raise BackupConflictError(f"{self._url} holds an archive of topic {first.topic}", hint=NEW_LOCATION)
+        await self._check_log(parts, begun)
+        archives = await load_archives(self._client, described.topic_id)
+        names = [TopicPartition(topic, each.partition) for each in described.partitions]
+        starts = {name: each.start_offset for name, each in (await self._client.describe_histories(names)).items()}
+        held, archived = await blocking(partial(self._find_held, parts, archives, starts))
+        plan = await new_plan(self._client, described, ends, parts=parts, archived=archived, say=self._say)
+        # A command that has died before its trim has left its claim. A restore would have taken that back too.
+        writers = {writer for name, (end, writer, _) in archives.claims.items() if end > starts[name]}
+        interrupted = begun or next((each.plan for each in parts[-1:] if each.plan.writer in writers), None)
+        if interrupted is not None:
+            self._say(f"finishing the archive at {self._url}, with the offsets that it was begun with")
+            ends = {name: Offset(offsets.stop) for name, offsets in interrupted.offsets.items()}
+        written = begun if interrupted is not None or not plan.offsets else plan
+        if written is not None:
+            self._require_unclaimed(archives, parts, written)
+            for name, offsets in written.offsets.items():
+                archived[name].append(offsets)
+        reached = {name: Offset(min(end, end_of_run(starts[name], archived[name]))) for name, end in ends.items()}
+        if written is None and all(end <= starts[name] for name, end in reached.items()):
             return None
-        self._say(f"finishing the archive at {url}, with the offsets that it was begun with")
-        return begun
+        return ArchiveJob(
+            topic=topic,
+            topic_id=described.topic_id,
+            parts=parts,
+            plan=written,
+            held=held,
+            ends={name: Offset(max(end, starts[name])) for name, end in reached.items()},
+            is_first=not any(each.location_id for known in archives.known.values() for each in known),
+        )
 
     async def move(
-        self, plan: ArchivePlan, *, confirm: Callable[[], Awaitable[None]], progress: StepProgress
+        self, job: ArchiveJob, *, confirm: Callable[[], Awaitable[None]], progress: StepProgress
     ) -> tuple[Offsets, int]:
-        """Copy, verify and trim. Return the new start offsets, and the number of archived records.
+        """Copy, verify and trim. Return the new start offsets, and the number of verified records.
 
         Args:
             confirm: raises if the records must stay. It is called again after the copy, which can take hours.
         """
         await confirm()
-        await self._client.delete_records(dict.fromkeys(plan.ends, Offset(0)))  # which only checks the permission
-        await require_permission_to_claim(self._client, plan)
-        await _blocking(partial(self._write_label, plan))
-        published = await self._published()
-        manifest = published or await self._copy(plan, partial(progress, "offsets"))
-        records = await self._verify(manifest, progress)
-        await confirm()
-        await check_log(self._client, plan, self._store.url)
-        if published is None:
-            await claim_range(self._client, plan, self._store.url)
-            if (stored := await _blocking(partial(self._publish, manifest))) != manifest:
-                await self._verify(stored, progress)  # Another run of this command was faster.
-        return await self._client.delete_records(plan.ends), records
+        await self._client.delete_records(dict.fromkeys(job.ends, Offset(0)))  # which only checks the permission
+        await require_permission_to_claim(self._client, job.topic_id)
+        records, parts = 0, list(job.parts)
+        for location, part in job.held:
+            reader, manifest = await blocking(partial(location.open, part))
+            records += await blocking(partial(verify_archive, reader.store, manifest, partial(progress, "bytes")))
+        if job.plan is None:
+            await confirm()
+            await self._check_log(parts, None)
+        else:
+            manifest = await self._write_part(job, job.plan, confirm, progress)
+            parts.append(ArchivePart(len(parts) + 1, job.plan, manifest.times))
+            records += manifest.records
+        if parts:
+            await blocking(partial(self._location.write_index, parts))
+            known = {TopicPartition(job.topic, at): each for at, each in describe_location(self._url, parts).items()}
+            await update_archives(self._client, job.topic_id, lambda archives: archives.record(known))
+        return await self._client.delete_records(job.ends), records
 
-    def _write_label(self, plan: ArchivePlan) -> None:
-        self._store.create(LABEL_NAME, encode_archive_label(plan))
-        if read_plan(self._store) != plan:
-            raise BackupConflictError(
-                f"another command has just begun an archive at {self._store.url}",
-                hint="Wait for it, or repeat this command to finish that archive.",
+    def _find_held(
+        self, parts: Sequence[ArchivePart], archives: TopicArchives, starts: Mapping[TopicPartition, int]
+    ) -> tuple[list[tuple[ArchiveLocation, ArchivePart]], defaultdict[TopicPartition, list[range]]]:
+        """Find the finished parts whose records the topic still has, and those records' offsets."""
+        own_id = parts[0].plan.writer if parts else None
+        own = {name: offsets.stop for part in parts for name, offsets in part.plan.offsets.items()}
+        found = [(self._location, parts, own)]
+        others: defaultdict[tuple[str, str], dict[TopicPartition, int]] = defaultdict(dict)
+        for name, known in archives.known.items():
+            for each in known:
+                if each.location_id not in {"", own_id} and each.end_offset > starts[name]:
+                    others[each.url, each.location_id][name] = each.end_offset
+        for (url, location_id), ends in others.items():
+            location = ArchiveLocation(open_store(url))
+            if not (listed := location.parts()) or listed[0].plan.writer != location_id:
+                raise BackupConflictError(
+                    f"the archive at {url} should have records that {min(ends)} still has, but it is not there",
+                    hint=f"If you have deleted it, run `{forgetting_command(min(ends).topic, url)}`.",
+                )
+            found.append((location, listed, ends))
+        held, archived = [], defaultdict[TopicPartition, list[range]](list)
+        for location, each_parts, ends in found:
+            for part in each_parts:
+                shared = {
+                    name: each[: max(0, ends.get(name, 0) - each.start)] for name, each in part.plan.offsets.items()
+                }
+                if untrimmed := {name: each for name, each in shared.items() if each and each.stop > starts[name]}:
+                    held.append((location, part))
+                for name, offsets in untrimmed.items():
+                    archived[name].append(offsets)
+        return held, archived
+
+    async def _check_log(self, parts: Sequence[ArchivePart], plan: ArchivePlan | None) -> None:
+        if parts:
+            add = shlex.join(["exactlog", "topic", "archives", parts[0].plan.topic, "--add", self._url])
+            hint = (
+                f"Keep this archive, and run `{add}`. Then archive to a new location, which gets only the new records."
             )
+            await check_log(self._client, [each.plan for each in parts], self._url, hint=hint)
+        if plan is not None:
+            await check_log(self._client, [plan], self._url, hint=self._location.deletion_hint(len(parts) + 1))
 
-    async def _published(self) -> Manifest | None:
-        try:
-            return await _blocking(partial(self._reader.manifest, ARCHIVE_CUT))
-        except CutPrunedError:
-            return None
+    def _require_unclaimed(self, archives: TopicArchives, parts: Sequence[ArchivePart], plan: ArchivePlan) -> None:
+        location_id = (parts[0].plan if parts else plan).writer
+        archives.require_unclaimed(plan, self._url, location_id, hint=self._location.deletion_hint(len(parts) + 1))
 
-    def _publish(self, manifest: Manifest) -> Manifest:
-        """Create the manifest, and return the one that is stored."""
-        self._store.create(f"{CUTS}/{print_cut_name(ARCHIVE_CUT)}", encode_manifest(manifest))
-        stored = self._reader.manifest(ARCHIVE_CUT)
-        if stored.archive != manifest.archive:
-            raise BackupConflictError(f"another writer has taken {self._store.url}", hint=NEW_LOCATION)
+    async def _write_part(
+        self, job: ArchiveJob, plan: ArchivePlan, confirm: Callable[[], Awaitable[None]], progress: StepProgress
+    ) -> Manifest:
+        """Copy, verify and publish a part, and return the manifest that is stored."""
+        number = len(job.parts) + 1
+
+        def claim(archives: TopicArchives) -> None:
+            self._require_unclaimed(archives, job.parts, plan)
+            archives.claim(plan, self._url)
+
+        await blocking(partial(self._location.begin, number, plan))
+        await update_archives(self._client, plan.topic_id, lambda archives: archives.announce(plan, self._url))
+        published = await blocking(partial(self._location.manifest, number))
+        manifest = published or await self._copy(plan, number, partial(progress, "offsets"))
+        await self._verify(manifest, number, progress)
+        await confirm()
+        await self._check_log(job.parts, plan)
+        if published is not None:
+            return published
+        await update_archives(self._client, plan.topic_id, claim)
+        if (stored := await blocking(partial(self._publish, manifest, number))) != manifest:
+            await self._verify(stored, number, progress)  # Another run of this command was faster.
         return stored
 
-    async def _verify(self, manifest: Manifest, progress: StepProgress) -> int:
-        try:
-            return await _blocking(partial(verify_archive, self._store, manifest, partial(progress, "bytes")))
-        except DamageError as error:
-            raise DamageError(str(error), hint="Nothing was trimmed. Delete that archive, and try again.") from error
+    def _publish(self, manifest: Manifest, number: int) -> Manifest:
+        """Create the manifest, and return the one that is stored."""
+        if self._location.manifest(number) is None:  # An erasure may have replaced a faster command's first cut.
+            self._location.store_of(number).create(f"{CUTS}/{print_cut_name(ARCHIVE_CUT)}", encode_manifest(manifest))
+        stored = self._location.manifest(number)
+        if stored is None or stored.archive != manifest.archive:
+            raise BackupConflictError(f"another writer has taken {self._url}", hint=NEW_LOCATION)
+        return stored
 
-    async def _copy(self, plan: ArchivePlan, progress: Callable[[int, int], None]) -> Manifest:
+    async def _verify(self, manifest: Manifest, number: int, progress: StepProgress) -> None:
+        try:
+            await blocking(
+                partial(verify_archive, self._location.store_of(number), manifest, partial(progress, "bytes"))
+            )
+        except DamageError as error:
+            if await blocking(partial(self._location.manifest, number)) is not None:
+                raise  # Another command may have trimmed its records.
+            raise DamageError(
+                str(error), hint=f"Nothing was trimmed. {self._location.deletion_hint(number)}"
+            ) from error
+
+    async def _copy(self, plan: ArchivePlan, number: int, progress: Callable[[int, int], None]) -> Manifest:
         """Upload everything but the manifest."""
-        histories = await check_log(self._client, plan, self._store.url)
-        existing = await _blocking(partial(self._store.sizes, DATA))
-        fixed = Uploader(self._store, writer=plan.writer, existing=existing)
+        store, deletion = self._location.store_of(number), self._location.deletion_hint(number)
+        histories = await check_log(self._client, [plan], self._url, hint=deletion)
+        existing = await blocking(partial(store.sizes, DATA))
+        fixed = Uploader(store, writer=plan.writer, existing=existing)
         # The schemas and the settings can change between two attempts, so their objects get new names.
-        varying = Uploader(self._store)
+        varying = Uploader(store)
         topics = [_stored_topic(await self._client.describe_topic(plan.topic), len(plan.ranges))]
-        entries, records, done = [], 0, 0
+        entries, times, records, done = [], [], 0, 0
         total = sum(each.end_offset - each.start_offset for each in plan.ranges)
         for each in plan.ranges:
             name, offsets = TopicPartition(plan.topic, each.partition), range(each.start_offset, each.end_offset)
-            table = await self._fetch(name, offsets, fixed, partial(_report, progress, done - offsets.start, total))
-            entries.append(
-                await _describe(table, topics[0], name, histories[name].epochs, varying, time_ms=plan.time_ms)
+            history, table = histories[name], ArchiveTable(fixed, offsets)
+            # The markers at the start of the range may have been trimmed.
+            start = (
+                max(offsets.start, history.start_offset) if history.complete_from <= offsets.start else offsets.start
             )
+            reached = partial(_report, progress, done - offsets.start, total)
+            try:
+                await self._fetch(name, table, range(start, offsets.stop), reached)
+            except OffsetOutOfRangeError as error:
+                if (published := await blocking(partial(self._location.manifest, number))) is not None:
+                    return published  # Another run of this command has finished the part, and trimmed its records.
+                raise DataLossError(
+                    f"cannot finish the archive at {self._url}, because a trim or the retention has deleted records "
+                    f"of its range: {name} now starts at offset {error.oldest}",
+                    hint=f"This command trimmed nothing. {deletion} If the topic has a retention, raise it first.",
+                ) from error
+            epochs = history.epochs if offsets or each.epoch is None else [EpochStart(each.epoch, offsets.start)]
+            entries.append(await _describe(table, topics[0], name, epochs, varying, time_ms=plan.time_ms))
+            times.append(replace(table.times, trimmed_ms=history.trimmed_timestamp))
             records += table.records
             done += len(offsets)
         if (schemas := await self._find_schemas()) is not None:
             name = TopicPartition(SCHEMAS_TOPIC, 0)
             history = (await self._client.describe_histories([name]))[name]
-            table = await self._fetch(name, range(history.start_offset, history.end_offset), varying, lambda _: None)
+            offsets = range(history.start_offset, history.end_offset)
+            await self._fetch(name, table := ArchiveTable(varying, offsets), offsets, lambda _: None)
             topics.append(_stored_topic(schemas, 1))
             entries.append(await _describe(table, topics[1], name, history.epochs, varying, time_ms=plan.time_ms))
-        catalog = await _blocking(partial(varying.add, encode_document(StoredCatalog(topics=(*topics,), settings={}))))
-        await _blocking(fixed.flush)
-        await _blocking(varying.flush)
+        catalog = await blocking(partial(varying.add, encode_document(StoredCatalog(topics=(*topics,), settings={}))))
+        await blocking(fixed.flush)
+        await blocking(varying.flush)
         return Manifest(
             series=plan.writer,
             writer=plan.writer,
@@ -188,29 +333,21 @@ class TopicArchiver:
             partitions=tuple(entries),
             archive=plan,
             records=records,
+            times=tuple(times),
         )
 
     async def _fetch(
-        self, name: TopicPartition, offsets: range, uploader: Uploader, reached: Callable[[int], None]
-    ) -> ArchiveTable:
+        self, name: TopicPartition, table: ArchiveTable, offsets: range, reached: Callable[[int], None]
+    ) -> None:
         """Upload a range of one partition. Each fetch runs beside the upload of the one before it."""
-        table = ArchiveTable(uploader, offsets)
         adding = on_daemon_thread(lambda: None)
-        try:
+        if offsets:
             async for batches in self._client.consume_batches(name, Offset(offsets.start), Offset(offsets.stop)):
                 await asyncio.wrap_future(adding)
                 adding = on_daemon_thread(partial(table.add, batches))
                 reached(min(offsets.stop, batches[-1][0].next_offset))
-        except OffsetOutOfRangeError as error:
-            raise DataLossError(
-                f"cannot finish the archive at {self._store.url}, because a trim or the retention has deleted records "
-                f"of its range: {name} now starts at offset {error.oldest}",
-                hint="This command trimmed nothing. Delete the unfinished archive, and try again. If the topic has "
-                "a retention, raise it first.",
-            ) from error
         await asyncio.wrap_future(adding)
-        await _blocking(table.seal)
-        return table
+        await blocking(table.seal)
 
     async def _find_schemas(self) -> TopicDescription | None:
         """Describe the registry's topic, if there is one that this user may read."""
@@ -229,11 +366,6 @@ class TopicArchiver:
             self._say(f"you may not read {SCHEMAS_TOPIC}, so a read of this archive with schemas must name a registry")
             return None
         return found
-
-
-async def _blocking[T](work: Callable[[], T]) -> T:
-    """Wait for requests to the store, in a way that Ctrl-C can end."""
-    return await asyncio.wrap_future(on_daemon_thread(work))
 
 
 def _report(progress: Callable[[int, int], None], before: int, total: int, offset: int) -> None:
@@ -263,5 +395,5 @@ async def _describe(
         format_version=FORMAT_VERSION,
         config=dict(topic.config),
     )
-    extent = await _blocking(lambda: uploader.add(encode_document(table.describe(metadata, epochs, uploader))))
+    extent = await blocking(lambda: uploader.add(encode_document(table.describe(metadata, epochs, uploader))))
     return PartitionEntry(*name, extent, committing=())

@@ -14,8 +14,9 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from exactlog.backup.uploader import Uploader
-from exactlog.core.backup.backup_format import Extent, StoredPartition
+from exactlog.core.backup.backup_format import NO_TIMES, Extent, RangeTimes, StoredPartition
 from exactlog.core.backup.planning import EXTENT_BYTES_MAX
+from exactlog.core.codec.compression import decompress
 from exactlog.core.deltalog.canonical_json import NO_CRC
 from exactlog.core.deltalog.checkpoint_format import LeaderEpochEntry, encode_checkpoint
 from exactlog.core.deltalog.commit_format import TableMetadata
@@ -36,6 +37,7 @@ from exactlog.core.record.batch_format import (
 )
 from exactlog.core.record.batch_rewriting import KeptRecords, filler_batch, sliced_batch
 from exactlog.core.record.batch_slicing import index_records
+from exactlog.core.record.record_scan import RecordCursor
 from exactlog.storage.fs.filesystem import OsFilesystem
 from exactlog.storage.fs.open_files import OpenFiles
 from exactlog.storage.segments.segment import Segment, SegmentFiles
@@ -46,15 +48,26 @@ _VERSION: Final = DeltaVersion(1)
 """Version 0 counts as expired, so a read as of an earlier time fails instead of returning nothing."""
 
 
+def record_times(header: BatchHeader, batch: bytes | bytearray) -> list[int]:
+    """Return the timestamps of a batch's records. Its header has only the first and the greatest."""
+    if header.is_log_append_time or not header.record_count:
+        return [header.max_timestamp] * header.record_count
+    cursor = RecordCursor(decompress(header.compression, memoryview(batch)[BATCH_OVERHEAD:]), 0, header.record_count)
+    base_ms = header.base_timestamp
+    return [base_ms + cursor.timestamp_delta for _ in iter(cursor.advance, False)]  # noqa: FBT003  the sentinel
+
+
 class ArchiveTable:
     """Uploads one partition's segments. Calls block.
 
     Attributes:
         records: the number of records so far.
+        times: the bounds of their timestamps.
     """
 
     def __init__(self, uploader: Uploader, offsets: range) -> None:
         self.records = 0
+        self.times = NO_TIMES
         self._uploader = uploader
         self._offsets = offsets
         disk = OsFilesystem()  # A new segment keeps its index in memory, so no file is opened.
@@ -88,7 +101,8 @@ class ArchiveTable:
     def describe(self, metadata: TableMetadata, epochs: Sequence[EpochStart], uploader: Uploader) -> StoredPartition:
         """Upload the checkpoint of the sealed table, and return the list of its files."""
         start, end = Offset(self._offsets.start), Offset(self._offsets.stop)
-        known = [each for each in epochs if each.start_offset < end] or [EpochStart(self._epoch_max, start)]
+        first_epoch = epochs[0].epoch if epochs else self._epoch_max
+        known = [each for each in epochs if each.start_offset < end] or [EpochStart(first_epoch, start)]
         snapshot = TableSnapshot(
             version=_VERSION,
             timestamp=metadata.created,
@@ -146,6 +160,8 @@ class ArchiveTable:
         segment = self._segments[-1]
         segment.on_appended((header,), segment.size)
         self.records += header.record_count
+        if times := record_times(header, batch):
+            self.times = self.times.followed_by(RangeTimes(min(times), max(times)))
         self._epoch_max = max(self._epoch_max, header.leader_epoch)
         self._unsent += batch
         while len(self._unsent) >= EXTENT_BYTES_MAX:

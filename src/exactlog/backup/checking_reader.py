@@ -85,7 +85,7 @@ class CheckingReader(BackupReader):
         if stored.base is not None:
             base = self._base(stored.base)
             apply = partial(apply_changes, base.reduced_to(stored.files), stored)
-            changed = self._decode(f"{DATA}/{description.object}", apply)
+            changed = self.decode(f"{DATA}/{description.object}", apply)
             self._check_unchanged_files(base, stored)
             stored = changed
         for extent in stored.extents():  # outside the base's lock, so that cuts download their changes in parallel

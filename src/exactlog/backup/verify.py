@@ -8,8 +8,9 @@ from functools import partial
 from pathlib import Path
 
 from msgspec import Struct
-from msgspec.structs import astuple
+from msgspec.structs import astuple, replace
 
+from exactlog.backup.archive_location import ArchiveLocation
 from exactlog.backup.checking_reader import CheckingReader
 from exactlog.backup.cut import Progress
 from exactlog.backup.cut_filesystem import CutFilesystem
@@ -20,7 +21,7 @@ from exactlog.backup.reader import BackupReader, CutPrunedError, CutSummary
 from exactlog.backup.restore import restore_cut
 from exactlog.backup.work_directory import work_directory
 from exactlog.client.arguments import check_time_ms
-from exactlog.core.backup.backup_format import CUTS, LABEL, LABEL_NAME, Extent, Manifest, print_cut_name
+from exactlog.core.backup.backup_format import CUTS, LABEL, LABEL_NAME, ArchivePart, Extent, Manifest, print_cut_name
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.flags import check_flags
 from exactlog.storage.fs.filesystem import OsFilesystem
@@ -55,7 +56,7 @@ def verify_backup(
     """Restore a cut into a temporary directory, and verify every version and batch in it.
 
     Without `time_ms` and `cut`, this restores the newest cut, and also checks the objects of all older ones.
-    An archive is read in place, and needs no room.
+    All parts of an archive are read in place, which needs no room.
 
     Args:
         newest: skip the older cuts.
@@ -70,10 +71,12 @@ def verify_backup(
     if sum((time_ms is not None, cut is not None, bool(newest))) > 1:
         raise ValueError("pass only one of time_ms, cut and newest")
     store = open_store(location)
+    if (archive := ArchiveLocation(store)).exists:
+        return _verify_parts(archive, archive.choose(cut=cut, time_ms=time_ms), partial(progress, "bytes"))
     with work_directory(work_dir, prefix="exactlog-verify-") as directory:
         reader = CheckingReader(store, Path(directory))
         manifest = reader.choose(cut=cut, time_ms=time_ms)
-        if manifest.archive is not None:
+        if manifest.archive is not None:  # Its label is lost.
             records = verify_archive(store, manifest, partial(progress, "bytes"))
             return VerifiedBackup(restored=CutSummary.of(manifest), records=records, cuts_checked=1)
         records = _verify_restore(reader, manifest, directory, progress)
@@ -81,6 +84,16 @@ def verify_backup(
         if time_ms is None and cut is None and not newest:
             checked += _check_older(reader, manifest, partial(progress, "cuts"))
     return VerifiedBackup(restored=CutSummary.of(manifest), records=records, cuts_checked=checked)
+
+
+def _verify_parts(archive: ArchiveLocation, parts: Sequence[ArchivePart], progress: Progress) -> VerifiedBackup:
+    records = size_bytes = 0
+    for part in parts:
+        reader, manifest = archive.open(part)
+        records += verify_archive(reader.store, manifest, progress)
+        size_bytes += manifest.size_bytes
+    summary = replace(CutSummary.of(manifest), cut=len(parts), size_bytes=size_bytes)
+    return VerifiedBackup(restored=summary, records=records, cuts_checked=len(parts))
 
 
 def verify_archive(store: ObjectStore, manifest: Manifest, progress: Progress) -> int:

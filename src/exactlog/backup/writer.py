@@ -15,6 +15,7 @@ from collections.abc import Callable
 from typing import Final
 from uuid import UUID
 
+from exactlog.backup.archive_location import ArchiveLocation
 from exactlog.backup.cut import Cut, CutOutdatedError, PartitionCut, Progress
 from exactlog.backup.errors import BackupConflictError, BackupUnavailableError, BackupUrlError
 from exactlog.backup.object_store import PAGE, ObjectStore
@@ -33,7 +34,6 @@ from exactlog.core.backup.backup_format import (
     Manifest,
     PartitionEntry,
     StoredCatalog,
-    decode_archive_label,
     encode_document,
     encode_manifest,
     print_cut_name,
@@ -242,8 +242,8 @@ class BackupWriter:
         """Check that a location with files but without cuts is meant for a backup."""
         if not self._store.exists(LABEL_NAME):
             raise BackupConflictError(f"{self._store.url} is not empty and holds no exactlog backup", hint=_OTHER_PLACE)
-        if decode_archive_label(self._store.read_confirmed(LABEL_NAME) or b"") is not None:
-            raise BackupConflictError(f"{self._store.url} holds an unfinished archive", hint=_OTHER_PLACE)
+        if ArchiveLocation(self._store).exists:
+            raise BackupConflictError(f"{self._store.url} holds an archive", hint=_OTHER_PLACE)
 
     def _check_owner(self, newest: Manifest) -> None:
         if newest.archive is not None:

@@ -71,7 +71,7 @@ def _freeing_commands(forecast: DeletionForecast, room: Room, *, archives: bool,
     if room.trim is not None:
         to = f"@{format_timestamp(TimestampMs(room.trim.to_ms))}"
         partitions = [word for each in forecast.partitions for word in ("-p", str(each))]
-        verb, flags = ("archives", ["--archive", "NEW_URL"]) if archives else ("deletes", [])
+        verb, flags = ("archives", ["--archive", "URL"]) if archives else ("deletes", [])
         command = shlex.join(["exactlog", "topic", "trim", topic, "--to", to, *partitions, *flags])
         freed = format_size(room.trim.freed_bytes)
         lines.append(f"A trim that also {verb} newer records frees {freed} now: `{command}`")

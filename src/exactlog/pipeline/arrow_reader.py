@@ -13,7 +13,14 @@ from exactlog.pipeline.connection import Connection
 from exactlog.pipeline.errors import CHECKS, InvalidOptionError
 from exactlog.pipeline.read.lost_records import ACCEPT_LOSS
 from exactlog.pipeline.read.option_names import naming_options
-from exactlog.pipeline.read.read_options import TransactionWait, options_of_log, options_of_wait, parse_read_options
+from exactlog.pipeline.read.read_options import (
+    Archives,
+    TransactionWait,
+    options_of_archives,
+    options_of_log,
+    options_of_wait,
+    parse_read_options,
+)
 from exactlog.pipeline.schema import COLUMN_NAMES, EVENT_COLUMN_NAMES
 from exactlog.pipeline.spark.spark_requirements import require_arrow
 from exactlog.pipeline.typed.value_conventions import JOURNAL, ValueFormat, ValueFormatArguments
@@ -38,6 +45,7 @@ def read_arrow(
     path: str | Path | None = None,
     bootstrap: str | Connection | None = None,
     topics: Sequence[str] = (),
+    archives: Archives = None,
     schema: str | None = None,
     flatten: bool = False,
     columns: Sequence[str] | None = None,
@@ -57,6 +65,8 @@ def read_arrow(
         path: the data directory, partition directory or backup to read. Give this or `bootstrap`.
         bootstrap: the `host:port` of a Kafka-compatible broker to read.
         topics: the topics to read. The default is all except internal topics.
+        archives: True reads each topic's archives and the topic as one log, and False only the topic. Without it, a
+            read fails if it would omit archived records. Locations mean True, and say where moved archives are.
         schema: the type of the values, as DDL, `infer` or `registry`. `value` becomes a struct, and `_corrupt_record`
             holds the values that do not fit. None keeps values as bytes.
         flatten: whether the fields are top-level columns, as in a Spark read with `valueSchema`. `schema` then defaults
@@ -104,7 +114,7 @@ def read_arrow(
         "failOnDataLoss": fail_on_data_loss,
     }
     given = {name: str(value) for name, value in named.items() if value is not None}
-    given |= options_of_wait(wait_for_transactions)
+    given |= options_of_wait(wait_for_transactions) | options_of_archives(archives)
     with naming_options(_OWN_WORDS):
         options = parse_read_options(options_of_log(path, bootstrap, topics) | given | stated.options())
         try:

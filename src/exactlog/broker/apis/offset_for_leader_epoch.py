@@ -2,10 +2,12 @@
 
 Returns the highest known epoch at or below the requested one, and its end offset. Clients use it to detect log
 truncation (KIP-320). An epoch newer than all known ones returns -1 for both. The replica id is ignored, because there
-is only one replica. One partition of a request can also request commit spans (docs/formats/commit_spans.md).
+is only one replica. One partition of a request can also request commit spans (docs/formats/commit_spans.md), or
+its archives.
 
 Errors: UNKNOWN_TOPIC_OR_PARTITION, TOPIC_AUTHORIZATION_FAILED, FENCED_LEADER_EPOCH, UNKNOWN_LEADER_EPOCH,
-KAFKA_STORAGE_ERROR, LEADER_NOT_AVAILABLE, INVALID_REQUEST (too many spans).
+KAFKA_STORAGE_ERROR, LEADER_NOT_AVAILABLE, INVALID_REQUEST (too many spans), and those of the group coordinator
+(archives).
 """
 
 import asyncio
@@ -13,6 +15,7 @@ from collections.abc import Coroutine
 
 from msgspec.structs import replace
 
+from exactlog.broker.handling.archive_lookup import find_archives
 from exactlog.broker.handling.leader_epochs import leader_epoch_error
 from exactlog.broker.rejection_log import log_rejection
 from exactlog.broker.request_context import RequestContext
@@ -43,8 +46,8 @@ def handle(
         context.broker.topics,
         (TopicPartition(topic.topic, part.partition) for topic in request.topics for part in topic.partitions),
     )
-    if any(part.span_offsets for topic in request.topics for part in topic.partitions):
-        return _respond_with_spans(request, context, closed)
+    if any(part.span_offsets or part.wants_archives for topic in request.topics for part in topic.partitions):
+        return _respond_with_details(request, context, closed)
     return _respond_when_open(request, context, closed) if closed else _respond(request, context)
 
 
@@ -55,7 +58,7 @@ async def _respond_when_open(
     return _respond(request, context)
 
 
-async def _respond_with_spans(
+async def _respond_with_details(
     request: OffsetForLeaderEpochRequest, context: RequestContext, closed: list[TopicPartition]
 ) -> OffsetForLeaderEpochResponse:
     response = await _respond_when_open(request, context, closed) if closed else _respond(request, context)
@@ -66,8 +69,13 @@ async def _respond_with_spans(
         for part, result in zip(topic.partitions, found.partitions, strict=True):
             if not is_alone or len(part.span_offsets) > SPANS_PER_REQUEST_MAX:
                 results.append(EpochEndOffset(error_code=ErrorCode.INVALID_REQUEST, partition=part.partition))
+            elif result.error_code:
+                results.append(result)
+            elif part.wants_archives:
+                known = await find_archives(context, TopicPartition(topic.topic, part.partition))
+                results.append(replace(result, **{"error_code" if isinstance(known, ErrorCode) else "archives": known}))
             else:
-                results.append(result if result.error_code else await _with_spans(context, topic, part, result))
+                results.append(await _with_spans(context, topic, part, result))
         topics.append(replace(found, partitions=tuple(results)))
     return replace(response, topics=tuple(topics))
 

@@ -12,6 +12,7 @@ import click
 import msgspec
 
 from exactlog.backup import CutSummary, create_backup, list_cuts, restore_backup, verify_backup
+from exactlog.backup.archive_location import ArchiveLocation
 from exactlog.backup.cut import Progress as ProgressCallback
 from exactlog.backup.group_restore import commit_groups, require_stopped
 from exactlog.backup.location import open_store
@@ -33,9 +34,10 @@ from exactlog.cli.formats.output import Row, write_object, write_rows
 from exactlog.cli.progress import step_progress
 from exactlog.cli.settings import Command, Group, Settings
 from exactlog.client.ports import Client, StoredCut
+from exactlog.core.backup.backup_format import Manifest
 from exactlog.core.deltalog.timestamps import format_timestamp
 from exactlog.core.model.error_code import ErrorCode
-from exactlog.core.model.errors import KafkaError, UnavailableError
+from exactlog.core.model.errors import KafkaError, NotFoundError, UnavailableError
 from exactlog.core.model.ids import TimestampMs
 from exactlog.core.model.topic_name import is_internal, reason_name_is_invalid
 from exactlog.schemas.values.moves import warn_of_other_schemas
@@ -109,7 +111,7 @@ def create(settings: Settings, /, *, url: str, data_dir: Path, retention: str | 
 @click.option("--all", "lists_all", is_flag=True, help=f"List every cut, not only the newest {_LISTED_BY_DEFAULT}.")
 @click.pass_obj
 def list_(settings: Settings, /, *, url: str, lists_all: bool) -> None:
-    """List the cuts of a backup, which are the moments that it can restore."""
+    """List the cuts of a backup, which are the moments that it can restore, or the parts of an archive."""
     cuts = list_cuts(url, limit=None if lists_all else _LISTED_BY_DEFAULT + 1)
     if not lists_all and len(cuts) > _LISTED_BY_DEFAULT:
         settings.say(f"showing the newest {_LISTED_BY_DEFAULT} cuts; --all lists the older ones too")
@@ -129,8 +131,8 @@ def verify(
 ) -> None:
     """Restore a backup into a temporary directory and verify the result. Exits with 7 if the backup is damaged.
 
-    By default, the newest cut is restored, and the checksums of all older cuts are checked too. An archive is read
-    in place.
+    By default, the newest cut is restored, and the checksums of all older cuts are checked too. All parts of an
+    archive are read in place.
     """
     time_ms = _parse_choice(time_text, cut)
     if newest and (time_text or cut):
@@ -188,6 +190,48 @@ def _restore_topic(
 ) -> Row:
     reader = BackupReader(open_store(url))
     run_with_client(settings, lambda client: _require_new_topic(client, name))
+    if (archive := ArchiveLocation(reader.store)).exists:
+        *earlier, last = archive.choose(cut=cut, time_ms=time_ms)
+        if last.plan.topic != topic:
+            raise NotFoundError(f"{archive.url} has no topic {topic}", hint=f"It is an archive of {last.plan.topic}.")
+        (reader, manifest), number = archive.open(last), last.number
+    else:
+        manifest, earlier = _find_cut(settings, reader, topic, time_ms=time_ms, cut=cut), []
+        number = manifest.number
+    with ExitStack() as files:
+        with _progress(settings, "bytes") as progress:
+            found = files.enter_context(
+                downloaded_topic(
+                    reader, manifest, topic, work_dir=work_dir, progress=progress, with_groups=name == topic
+                )
+            )
+        found = msgspec.structs.replace(found, earlier=[partial(archive.open, part) for part in earlier])
+        run_with_client(settings, lambda client: require_stopped(client, found.groups))
+        schemas = download_schemas(reader, manifest, topic, work_dir=work_dir, warn=settings.say)
+        run_with_client(settings, lambda client: warn_of_other_schemas(client, {topic: schemas}, settings.say))
+        try:
+            run_with_client(settings, lambda client: create_for_restore(client, found, name))
+        except BaseException:  # A busy broker can still create the topic after the request has timed out.
+            settings.say(f"if topic {name} appears and is empty, delete it, and restore with --cut {number}")
+            raise
+        try:
+            with _progress(settings, "partitions") as progress:
+                count = run_with_client(settings, lambda client: write_records(client, found, name, progress))
+            groups = run_with_client(settings, lambda client: commit_groups(client, name, found.groups, settings.say))
+        except BaseException:
+            # Newer cuts hold the incomplete topic, so the next attempt must name this cut.
+            settings.say(f"topic {name} may be incomplete; delete it, and restore again with --cut {number}")
+            raise
+    summary = CutSummary.of(manifest)
+    if groups:
+        settings.say(f"the topic's groups have their positions of {summary.time}, and repeat what they handled later")
+    counts = {"partitions": len(found.tables), "records": count, "groups": groups}
+    return {"cut": number, "time": summary.time, "topic": name, **counts}
+
+
+def _find_cut(
+    settings: Settings, reader: BackupReader, topic: str, *, time_ms: int | None, cut: int | None
+) -> Manifest:
     is_chosen = cut is not None or time_ms is not None
     numbers = [reader.choose(cut=cut, time_ms=time_ms).number] if is_chosen else reader.require_span()
     with _progress(settings, "cuts") as progress:
@@ -199,34 +243,7 @@ def _restore_topic(
                 f"topic {topic} was deleted and created again, and this restores the newer one; "
                 f"for the earlier one, restore with --cut {earlier}"
             )
-    with ExitStack() as files:
-        with _progress(settings, "bytes") as progress:
-            found = files.enter_context(
-                downloaded_topic(
-                    reader, manifest, topic, work_dir=work_dir, progress=progress, with_groups=name == topic
-                )
-            )
-        run_with_client(settings, lambda client: require_stopped(client, found.groups))
-        schemas = download_schemas(reader, manifest, topic, work_dir=work_dir, warn=settings.say)
-        run_with_client(settings, lambda client: warn_of_other_schemas(client, {topic: schemas}, settings.say))
-        try:
-            run_with_client(settings, lambda client: create_for_restore(client, found, name))
-        except BaseException:  # A busy broker can still create the topic after the request has timed out.
-            settings.say(f"if topic {name} appears and is empty, delete it, and restore with --cut {manifest.number}")
-            raise
-        try:
-            with _progress(settings, "partitions") as progress:
-                count = run_with_client(settings, lambda client: write_records(client, found, name, progress))
-            groups = run_with_client(settings, lambda client: commit_groups(client, name, found.groups, settings.say))
-        except BaseException:
-            # Newer cuts hold the incomplete topic, so the next attempt must name this cut.
-            settings.say(f"topic {name} may be incomplete; delete it, and restore again with --cut {manifest.number}")
-            raise
-    summary = CutSummary.of(manifest)
-    if groups:
-        settings.say(f"the topic's groups have their positions of {summary.time}, and repeat what they handled later")
-    counts = {"partitions": len(found.tables), "records": count, "groups": groups}
-    return {"cut": summary.cut, "time": summary.time, "topic": name, **counts}
+    return manifest
 
 
 async def _require_new_topic(client: Client, name: str) -> None:

@@ -3,6 +3,8 @@
     exactlog-backup.json            marks the location as a backup, or holds the plan of an archive
     cuts/{number}                   the manifest of one cut: the broker's state at one moment
     data/{number}-{writer}-{index}  bytes that were uploaded for that cut; later cuts refer to them too
+    archive-parts/{number}/         a part of an archive, with these three kinds of objects
+    archive-index/{number}          the list of the parts up to that one
 
     manifest, big-endian
     0   4  magic "exlb"
@@ -16,7 +18,8 @@ of files. Every reference is an `Extent` with a checksum. See docs/formats/backu
 
 import re
 import struct
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import zip_longest
 from typing import Annotated, Final
 from uuid import UUID
 
@@ -39,9 +42,18 @@ LABEL_NAME: Final = BACKUP_LABEL_NAME
 LABEL: Final = b'{"format":"exactlog-backup"}\n'
 CUTS: Final = "cuts"
 DATA: Final = "data"
+LOCATION_LABEL: Final = b'{"format":"exactlog-archive-location"}\n'
+PARTS: Final = "archive-parts"
+INDEXES: Final = "archive-index"
+"""Like all folders, these two sort before the label, which proves the end of a bucket's listing."""
+LOCATION_VERSION: Final = 4
+PARTS_MARK_CUT: Final = 999_999_999_999
 
 _MAGIC: Final = b"exlb"
 _HEADER: Final = struct.Struct(">4sHI")
+PARTS_MARK: Final = _HEADER.pack(_MAGIC, LOCATION_VERSION, 0)
+"""2.1.0 takes this for the newest cut, in a format that it rejects. It would otherwise read only the first part."""
+_TIME_MAX: Final = 2**63 - 1
 _DOCUMENT_BYTES_MAX: Final = 1024**3
 _CUT_NAME: Final = re.compile(r"[0-9]{20}")
 _DATA_NAME: Final = re.compile(r"^([0-9]{20})-[0-9a-f]{16}-[0-9]+\Z")
@@ -198,6 +210,57 @@ class ArchivePlan(Struct, frozen=True, kw_only=True, tag_field="format", tag="ex
         """The offsets to which the topic is trimmed."""
         return {TopicPartition(self.topic, each.partition): Offset(each.end_offset) for each in self.ranges}
 
+    @property
+    def offsets(self) -> dict[TopicPartition, range]:
+        """The ranges that are not empty."""
+        return {
+            TopicPartition(self.topic, each.partition): range(each.start_offset, each.end_offset)
+            for each in self.ranges
+            if each.start_offset < each.end_offset
+        }
+
+
+class RangeTimes(Struct, frozen=True, array_like=True, gc=False):
+    """Bounds on the timestamps of archived records. The defaults stand for an archive of 2.1.0, which stored none.
+
+    Attributes:
+        trimmed_ms: the partition's `trimmed_timestamp` before these records were trimmed.
+    """
+
+    min_ms: int = -_TIME_MAX
+    max_ms: int = _TIME_MAX
+    trimmed_ms: int = 0
+
+    def followed_by(self, later: RangeTimes) -> RangeTimes:
+        return RangeTimes(min(self.min_ms, later.min_ms), max(self.max_ms, later.max_ms), self.trimmed_ms)
+
+    def overlaps(self, since_ms: int | None, until_ms: int | None) -> bool:
+        """Return whether a record may have a timestamp in a range, whose end is exclusive."""
+        first_ms = self.min_ms if since_ms is None else max(self.min_ms, since_ms)
+        return first_ms <= (self.max_ms if until_ms is None else min(self.max_ms, until_ms - 1))
+
+
+NO_TIMES: Final = RangeTimes(_TIME_MAX, -_TIME_MAX)
+"""The times of a range without records."""
+
+
+class ArchivePart(Struct, frozen=True, array_like=True):
+    """A finished part of an archive's location. `times` is that of its manifest."""
+
+    number: int
+    plan: ArchivePlan
+    times: tuple[RangeTimes, ...]
+
+    def ranges(self) -> Iterator[tuple[ArchivedRange, RangeTimes]]:
+        """Yield the ranges that are not empty, with their times."""
+        for each, times in zip_longest(self.plan.ranges, self.times):
+            if each.start_offset < each.end_offset:
+                yield each, times or RangeTimes()
+
+
+class _PartIndex(Struct, frozen=True):
+    parts: list[ArchivePart]
+
 
 class Manifest(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """One cut.
@@ -214,6 +277,7 @@ class Manifest(Struct, frozen=True, kw_only=True, omit_defaults=True):
         test_clock: whether a test broker took the cut, so that a time in the future is no mistake.
         archive: set if this is the only cut of an archive.
         records: the number of the archived topic's records.
+        times: the timestamps in each range of `archive`. Empty if 2.1.0 has written it.
     """
 
     series: str
@@ -232,6 +296,7 @@ class Manifest(Struct, frozen=True, kw_only=True, omit_defaults=True):
     doubted_times: TimeRange | None = None
     archive: ArchivePlan | None = None
     records: _Count = 0
+    times: tuple[RangeTimes, ...] = ()
 
     @property
     def topics(self) -> set[str]:
@@ -251,7 +316,7 @@ def print_cut_name(number: int) -> str:
 
 def parse_cut_name(name: str) -> int | None:
     """Return the number in a manifest's name, or None for any other name."""
-    return int(name) if _CUT_NAME.fullmatch(name) else None
+    return int(name) if _CUT_NAME.fullmatch(name) and int(name) != PARTS_MARK_CUT else None
 
 
 def print_data_name(number: int, writer: str, index: int) -> str:
@@ -278,8 +343,7 @@ def decode_archive_label(content: bytes) -> ArchivePlan | None:
 
 
 def encode_manifest(manifest: Manifest, *, format_version: int = FORMAT_VERSION) -> bytes:
-    body = encode_document(manifest)
-    return _HEADER.pack(_MAGIC, format_version, crc32c.crc32c(body)) + body
+    return _with_header(manifest, format_version)
 
 
 def decode_manifest(content: bytes, *, number: int) -> Manifest:
@@ -288,18 +352,36 @@ def decode_manifest(content: bytes, *, number: int) -> Manifest:
     Raises:
         DecodeError: it is corrupt, or has another number or a newer format.
     """
-    if len(content) < _HEADER.size or not content.startswith(_MAGIC):
-        raise DecodeError("it does not start with the header of a manifest")
-    _, version, crc = _HEADER.unpack_from(content)
-    if not 1 <= version <= FORMAT_VERSION:
-        raise NewerFormatError(f"it has format version {version}, but this release reads up to {FORMAT_VERSION}")
-    body = content[_HEADER.size :]
-    if crc32c.crc32c(body) != crc:
-        raise DecodeError("its checksum does not match")
-    manifest = decode_document(body, Manifest)
+    manifest = decode_document(_checked_body(content, FORMAT_VERSION), Manifest)
     if manifest.number != number:
         raise DecodeError(f"it is the manifest of cut {manifest.number}")
     return manifest
+
+
+def encode_part_index(parts: Sequence[ArchivePart]) -> bytes:
+    return _with_header(_PartIndex(list(parts)), LOCATION_VERSION)
+
+
+def decode_part_index(content: bytes) -> list[ArchivePart]:
+    """Raises `DecodeError` if the index is corrupt or has a newer format."""
+    return decode_document(_checked_body(content, LOCATION_VERSION), _PartIndex).parts
+
+
+def _with_header(document: Struct, version: int) -> bytes:
+    body = encode_document(document)
+    return _HEADER.pack(_MAGIC, version, crc32c.crc32c(body)) + body
+
+
+def _checked_body(content: bytes, version_max: int) -> bytes:
+    if len(content) < _HEADER.size or not content.startswith(_MAGIC):
+        raise DecodeError("it does not start with the header of a manifest")
+    _, version, crc = _HEADER.unpack_from(content)
+    if not 1 <= version <= version_max:
+        raise NewerFormatError(f"it has format version {version}, but this release reads up to {version_max}")
+    body = content[_HEADER.size :]
+    if crc32c.crc32c(body) != crc:
+        raise DecodeError("its checksum does not match")
+    return body
 
 
 def encode_document(document: Struct) -> bytes:

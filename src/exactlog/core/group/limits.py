@@ -9,7 +9,7 @@ from msgspec import Struct
 SINK_PREFIX: Final = "exactlog-sink-"
 """The prefix of the groups whose offsets record what a Spark sink or a load has written. Those never expire."""
 ARCHIVE_PREFIX: Final = f"{SINK_PREFIX}archive-"
-"""Before a topic's id, it names the group whose offsets record where the topic's newest archive ends."""
+"""Before a topic's id, it names the groups whose offsets record the topic's archives."""
 REDRIVE_SUFFIX: Final = ".exactlog-redrive"
 """After a share group's id, it names the group whose offsets record the redriven dead letters. Those never expire."""
 READER_PREFIX: Final = "exactlog-reader-"
@@ -26,10 +26,10 @@ _READER_NOTE: Final = (
     "deleting it does not move the reader, whose progress is in its checkpoint or table."
 )
 _ARCHIVE_NOTE: Final = (
-    "This group is not a consumer and has no lag. It records where a topic's newest archive ends. If you delete it "
-    "before that archive's trim, the next archive has the same records."
+    "This group is not a consumer and has no lag. It records a topic's archives. If you delete it, reads can omit "
+    "archived records without an error. To forget an archive, use `exactlog topic archives --forget`."
 )
-_ARCHIVE_CLAIM: Final = re.compile(f"{ARCHIVE_PREFIX}[0-9a-f-]{{36}}")
+_ARCHIVE_CLAIM: Final = re.compile(f"{ARCHIVE_PREFIX}[0-9a-f-]{{36}}(-[0-9]+)?")
 
 
 def purpose_note(group_id: str) -> str | None:

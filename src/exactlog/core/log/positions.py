@@ -76,6 +76,7 @@ class PartitionHistory(Struct, frozen=True, kw_only=True):
             that may have lacked records. It is 0 if there was none, or if the broker does not report it.
         trimmed_timestamp: the greatest timestamp that a trim or `retention.bytes` is known to have deleted, or 0.
         expired_timestamp: the same for `retention.ms`. `deleted_times` explains both.
+        archived_start: the first archived offset, if the reader continues through the partition's archives.
     """
 
     topic_id: str | None
@@ -89,13 +90,21 @@ class PartitionHistory(Struct, frozen=True, kw_only=True):
     restored_epoch: int = 0
     trimmed_timestamp: int = 0
     expired_timestamp: int = 0
+    archived_start: int | None = None
 
     @property
     def complete_from(self) -> int:
         """The first offset from which no record has been trimmed."""
+        if self.archived_start is not None:
+            return self.archived_start
         return (
             self.start_offset if self.deleted_records_end is None else min(self.start_offset, self.deleted_records_end)
         )
+
+    @property
+    def readable_start(self) -> int:
+        """The first offset that the reader can get, from the log or its archives."""
+        return self.start_offset if self.archived_start is None else self.archived_start
 
     @property
     def intact_from(self) -> int:
@@ -215,8 +224,8 @@ def check_position(
         )
         return LogChange(ChangeKind.TRIMMED, reason, history.begin(history.intact_start))
     if position.offset < history.complete_from:
-        reason = f"offsets {position.offset} to {history.start_offset - 1} were deleted before they were read"
-        return LogChange(ChangeKind.TRIMMED, reason, history.begin(history.start_offset))
+        reason = f"offsets {position.offset} to {history.readable_start - 1} were deleted before they were read"
+        return LogChange(ChangeKind.TRIMMED, reason, history.begin(history.readable_start))
     if needs_tombstones and (change := check_tombstones(position, history)) is not None:
         return change
     # A position that an older release stored has no epoch, but the versions can still reveal an older copy.

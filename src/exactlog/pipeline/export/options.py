@@ -11,13 +11,14 @@ from msgspec import Struct
 from exactlog.core.model.flags import check_flags
 from exactlog.pipeline.errors import InvalidOptionError
 from exactlog.pipeline.export.formats import CODECS
-from exactlog.pipeline.read.read_options import BYTES_PER_PARTITION_DEFAULT, TransactionWait
+from exactlog.pipeline.read.read_options import BYTES_PER_PARTITION_DEFAULT, Archives, TransactionWait
 from exactlog.pipeline.typed.value_conventions import ValueFormatArguments
 
 
 class TableArguments(ValueFormatArguments, total=False):
     """The keyword arguments that every export passes on by name, to `TableOptions`, `ValueFormat` or its run."""
 
+    archives: Archives
     compression: str | None
     lag_group: str | None
     single_writer: bool

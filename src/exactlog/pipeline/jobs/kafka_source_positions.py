@@ -45,6 +45,7 @@ def checked_batch(files: CheckpointFiles, options: ReadOptions, batch_id: int) -
     with closing(open_source(options)) as source:
         extents = source.extents()
         histories = source.histories(extents)
+        source.require_choice(extents if batch_id == 0 else (), options)
     for topic_partition, history in histories.items():
         topic, partition = topic_partition
         position = stored.get(topic, {}).get(partition, ReadPosition(0))

@@ -44,6 +44,8 @@ def require_broker(options: ReadOptions, connector: Connector) -> None:
     """Raise `InvalidOptionError` for an unknown connector, or for the Kafka source with a path."""
     if connector not in {"exactlog", KAFKA}:
         raise InvalidOptionError(f"connector must be exactlog or kafka, not {connector!r}")
+    if connector == KAFKA and options.archives:
+        raise InvalidOptionError("Spark's source for Kafka cannot read archives", hint="Use exactlog's source.")
     if connector == KAFKA and options.bootstrap is None:
         raise InvalidOptionError(
             "Spark's source for Kafka reads from a broker, not from a path", hint="Name a broker with bootstrap."

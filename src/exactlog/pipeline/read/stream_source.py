@@ -8,16 +8,14 @@ from msgspec.structs import replace
 
 from exactlog.core.deltalog.log_path import DELTA_LOG_DIRECTORY, print_commit_name
 from exactlog.core.deltalog.table_segments import last_rewritten
+from exactlog.core.log.positions import ReadPosition
 from exactlog.core.model.errors import VersionExpiredError
 from exactlog.core.model.ids import TopicPartition
-from exactlog.pipeline.read.backup_source import BackupSource
 from exactlog.pipeline.read.bounds import starting_offsets
-from exactlog.pipeline.read.broker_source import BrokerSource
-from exactlog.pipeline.read.path_source import PathSource
 from exactlog.pipeline.read.read_options import ReadOptions
 from exactlog.pipeline.read.source import Extent, Slice, Source
+from exactlog.pipeline.read.source_factory import ArchivedBackup, ArchivedBroker, ArchivedDirectory
 from exactlog.pipeline.read.stream_offsets import START_AGAIN, Position, StreamVersionExpiredError, describe_position
-from exactlog.storage.deltalog.table_reader import TableReader
 
 
 class StreamSource(Source, Protocol):
@@ -34,6 +32,12 @@ class StreamSource(Source, Protocol):
 
     def size(self, piece: Slice, /) -> int:
         """Return the size of a slice in bytes, as exactly as the source can."""
+
+    def require_choice(self, names: Collection[TopicPartition], options: ReadOptions, /) -> None:
+        """See `WithArchives`."""
+
+    def require_same_log(self, name: TopicPartition, position: ReadPosition, /) -> None:
+        """See `WithArchives`."""
 
     def begin(self, topic_partition: TopicPartition, extent: Extent, start: int | str | None, /) -> Position:
         """Return the starting position for `earliest`, `latest` or a version number."""
@@ -52,7 +56,7 @@ class StreamSource(Source, Protocol):
         """Raise `StreamVersionExpiredError` if unread versions have been vacuumed."""
 
 
-class StreamedBroker(BrokerSource):
+class StreamedBroker(ArchivedBroker):
     """A broker as a stream source. It has no delta versions."""
 
     def begin(self, _topic_partition: TopicPartition, extent: Extent, start: int | str | None) -> Position:
@@ -77,13 +81,13 @@ class _FileIdentity(NamedTuple):
     size_bytes: int
 
 
-class StreamedDirectory(PathSource):
+class StreamedDirectory(ArchivedDirectory):
     """A data directory as a stream source. Sizes and batch boundaries come from the segment indexes."""
 
     cluster_id = None
 
-    def __init__(self, options: ReadOptions, columns: Collection[str]) -> None:
-        super().__init__(options, columns)
+    def __init__(self, options: ReadOptions, columns: Collection[str], *, resumes: bool = False) -> None:
+        super().__init__(options, columns, resumes=resumes)
         self._newest_commits: dict[Path, _FileIdentity | None] = {}
 
     def extents(self) -> Mapping[TopicPartition, Extent]:
@@ -118,13 +122,17 @@ class StreamedDirectory(PathSource):
         if offset >= extent.end_offset:
             return Position(offset, extent.version, rows)
         table = self._open(topic_partition)
-        commit = table.version_of(offset - 1)
+        commit = (
+            None if offset <= self._archived_end(Slice(*topic_partition, 0, offset)) else table.version_of(offset - 1)
+        )
         return Position(offset, table.oldest_version if commit is None else commit.version, rows)
 
     def check_versions(self, topic_partition: TopicPartition, position: Position) -> None:
         table = self._open(topic_partition)
         oldest = table.oldest_version
         if position.version is None or position.version >= oldest:
+            return
+        if self._archived_end(Slice(*topic_partition, position.offset, position.offset + 1)):
             return
         try:
             known_from = table.first_added(oldest)
@@ -149,35 +157,15 @@ class StreamedDirectory(PathSource):
             return None
         return _FileIdentity(found.st_ino, found.st_mtime_ns, found.st_size)
 
-    def size(self, piece: Slice) -> int:
-        """Return a slice's size. A batch that one of its ends cuts counts in proportion to its offsets."""
-        table = self._newest(TopicPartition(piece.topic, piece.partition))
-        if piece.start_offset >= piece.end_offset:
-            return 0
-        whole = table.size_between(piece.start_offset, piece.end_offset)
-        return (
-            whole - _bytes_in_batch_before(table, piece.start_offset) + _bytes_in_batch_before(table, piece.end_offset)
-        )
 
-
-class StreamedBackup(BackupSource, StreamedDirectory):
+class StreamedBackup(StreamedDirectory, ArchivedBackup):
     """A backup as a stream source. Each poll moves to the newest cut."""
 
     def _newest_commit(self, directory: Path) -> None:
         """Identify no file, because each cut is opened afresh."""
 
 
-def _bytes_in_batch_before(table: TableReader, offset: int) -> int:
-    first, end = table.batch_bounds(offset)
-    if offset <= first or offset >= end:
-        return 0
-    return table.size_between(offset, end) * (offset - first) // (end - first)
-
-
 def open_stream_source(options: ReadOptions, columns: tuple[str, ...]) -> StreamedBroker | StreamedDirectory:
     """Create the source for a stream. The stream, not the source, applies `startingVersion`."""
-    if options.reads_backup:
-        return StreamedBackup(replace(options, starting_version=None), columns)
-    if options.path is not None:
-        return StreamedDirectory(replace(options, starting_version=None), columns)
-    return StreamedBroker(options)
+    kind = StreamedBackup if options.reads_backup else StreamedBroker if options.path is None else StreamedDirectory
+    return kind(replace(options, starting_version=None), columns, resumes=True)

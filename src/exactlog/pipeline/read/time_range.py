@@ -58,10 +58,7 @@ def check_deleted_times(
     histories = source.histories(starts_ms)
     if trimmed := describe_trimmed(histories, starts_ms):
         if options.fail_on_data_loss:
-            hint = (
-                "Start the range after that time, or at 0 to read all remaining records. If the trim wrote an archive, "
-                f"read the earlier records with its location as the path. {ACCEPT_LOSS}"
-            )
+            hint = f"Start the range after that time, or at 0 to read all remaining records. {ACCEPT_LOSS}"
             raise DataLossError(trimmed, hint=hint)
         warn(f"data loss: {trimmed}")
     if expired := describe_expired(histories, starts_ms):

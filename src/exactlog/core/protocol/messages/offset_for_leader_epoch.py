@@ -7,12 +7,13 @@
 exactlog adds tagged fields (KIP-482) to the response, which other clients skip. They report what trimming,
 compaction and a restore have removed. `core.log.positions.PartitionHistory` describes them.
 Another pair of tagged fields requests and returns the commit spans of offsets (docs/formats/commit_spans.md).
+A third pair does so for the archives of a partition (docs/formats/backup_format.md).
 """
 
 from typing import Annotated, Final
 
 from exactlog.core.codec.message_schema import Message, Structure
-from exactlog.core.codec.wire_types import Field, Int16, Int32, Int64, String
+from exactlog.core.codec.wire_types import Bool, Bytes, Field, Int16, Int32, Int64, String
 from exactlog.core.protocol.messages.produce import FIRST_TAG_OF_OUR_OWN
 
 FIRST_VERSION_WITH_SPANS: Final = 4
@@ -24,6 +25,7 @@ class OffsetForLeaderPartition(Structure):
     current_leader_epoch: Annotated[Int32, Field("2+", ignorable=True)] = -1
     leader_epoch: Int32 = 0
     span_offsets: Annotated[tuple[Int64, ...], Field("4+", tag=FIRST_TAG_OF_OUR_OWN)] = ()
+    wants_archives: Annotated[Bool, Field("4+", tag=FIRST_TAG_OF_OUR_OWN + 1)] = False
 
 
 class OffsetForLeaderTopic(Structure):
@@ -60,6 +62,7 @@ class EpochEndOffset(Structure):
     spans: Annotated[tuple[OffsetSpan, ...], Field("4+", tag=FIRST_TAG_OF_OUR_OWN + 5, ignorable=True)] = ()
     trimmed_timestamp: Annotated[Int64, Field("4+", tag=FIRST_TAG_OF_OUR_OWN + 6, ignorable=True)] = 0
     expired_timestamp: Annotated[Int64, Field("4+", tag=FIRST_TAG_OF_OUR_OWN + 7, ignorable=True)] = 0
+    archives: Annotated[Bytes, Field("4+", tag=FIRST_TAG_OF_OUR_OWN + 8, ignorable=True)] = b""
 
 
 class OffsetForLeaderTopicResult(Structure):

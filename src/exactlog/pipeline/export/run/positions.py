@@ -79,6 +79,7 @@ class ExportPositions:
         pending: the progress that the next commit must record even if it adds no rows of those partitions.
         lost: the accepted losses.
         gaps: the records that the last plan skips, after an accepted loss or at the start of a new table.
+        new_partitions: those of the last plan whose topic the table has not begun.
     """
 
     def __init__(
@@ -93,6 +94,7 @@ class ExportPositions:
         self.pending = ExportState()
         self.lost: dict[tuple[str, int, int, str], LostRange] = {}
         self.gaps: dict[TopicPartition, Gap] = {}
+        self.new_partitions: list[TopicPartition] = []
         self._read_state = read_state
         self._is_newest = is_newest
         self._accepted_losses = accepted_losses
@@ -117,6 +119,8 @@ class ExportPositions:
         self._topic_ids = {topic: short_topic_id(topic_ids[topic]) for topic in topics if topic in topic_ids}
         self.require_options_of(self.stored)
         known = set(filter(self._is_known, self._topic_ids))
+        begun = known | {name.topic for name in extents if keys[name] in self.stored.positions}
+        self.new_partitions = [name for name in extents if name.topic not in begun]
         parts = [
             self._plan_partition(name, keys[name], extent, histories[name], is_known=name.topic in known)
             for name, extent in extents.items()
@@ -179,6 +183,15 @@ class ExportPositions:
             change = check_tombstones(start, histories[name])
             if change is not None and "records-lost" not in self._accepted_losses:
                 raise rejection(where, change)
+
+    def skip(self, name: TopicPartition, offsets: range) -> None:
+        """Accept that no archive has some trimmed offsets of the plan, or raise `RecordsLostError`."""
+        reason = f"offsets {offsets.start} to {offsets.stop - 1} were deleted without an archive before they were read"
+        if "records-lost" not in self._accepted_losses:
+            change = LogChange(ChangeKind.TRIMMED, reason, ReadPosition(offsets.stop))
+            raise rejection(f"{name_partition(name)} is being exported", change)
+        self.gaps[name] = Gap(offsets.stop)
+        self.accept(LostRange(*name, offsets.start, offsets.stop), f"{name_partition(name)}: {reason}")
 
     def accept(self, lost: LostRange, description: str) -> None:
         """Log and list an accepted loss. A pass that is planned again can find the same one, or a longer one."""

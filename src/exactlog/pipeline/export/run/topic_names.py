@@ -2,6 +2,7 @@
 
 from pathlib import Path
 
+from exactlog.backup.archive_location import ArchiveLocation
 from exactlog.backup.location import open_store
 from exactlog.backup.reader import BackupReader
 from exactlog.client.ports import ClientSettings
@@ -25,8 +26,9 @@ def topic_names(options: ReadOptions) -> list[str]:
     """
     if options.reads_backup:
         backup = BackupReader(open_store(options.path or ""))
-        cut = backup.choose(cut=options.backup_cut, time_ms=options.backup_time_ms)
-        names = cut.topics
+        if (archive := ArchiveLocation(backup.store)).exists:
+            return [archive.choose()[0].plan.topic]
+        names = backup.choose(cut=options.backup_cut, time_ms=options.backup_time_ms).topics
     elif options.connection is None:
         names = _names_in(Path(options.path or ""))
     else:
