@@ -16,7 +16,7 @@ SECTION_LENGTH_MAX: Final = 16 * 1024 * 1024
 _STARTS_MAX: Final = 10
 _ROUNDING_SHARE_MAX: Final = 0.05
 """Without this limit, any small count would be within rounding of the sum of a few others."""
-_AMOUNT: Final = re.compile(r"(\D*?)([0-9.,][0-9.,'\s]{0,40})\D*")
+_AMOUNT: Final = re.compile(r"(\D{0,9}?)([0-9.,][0-9.,'\s]{0,40})\D{0,9}")
 
 type _Sums = dict[tuple[int, str], float]  # by column and decimal mark
 
