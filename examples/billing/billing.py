@@ -5,14 +5,14 @@ database file. With METRICS_ADDRESS, such as 9400, the worker serves /metrics an
 `monitoring`. Run the tests with `pytest` in this directory.
 """
 
-import json
 import os
 import sqlite3
 import sys
 from contextlib import closing, nullcontext
+from dataclasses import dataclass
 from typing import Any
 
-from confluent_kafka import KafkaError, KafkaException, Message
+from confluent_kafka import KafkaError, KafkaException
 from confluent_kafka.admin import AdminClient
 from confluent_kafka.cimpl import NewTopic
 
@@ -24,11 +24,16 @@ CREATE_TOTALS = "CREATE TABLE IF NOT EXISTS totals (customer BLOB PRIMARY KEY, c
 ADD_TO_TOTAL = "INSERT INTO totals VALUES (?, ?) ON CONFLICT (customer) DO UPDATE SET cents = cents + excluded.cents"
 
 
-def bill(order: Message, transaction: ProcessorTransaction) -> None:
-    fields = json.loads(order.value() or b"")
-    invoice = {"cents": fields["quantity"] * fields["unit_cents"]}
-    transaction.send("invoices", json.dumps(invoice), key=order.key())
-    transaction.db.execute(ADD_TO_TOTAL, [order.key(), invoice["cents"]])
+@dataclass
+class Order:
+    quantity: int
+    unit_cents: int
+
+
+def bill(order: Order, transaction: ProcessorTransaction) -> None:
+    customer, cents = transaction.record.key(), order.quantity * order.unit_cents
+    transaction.send("invoices", {"cents": cents}, key=customer)
+    transaction.db.execute(ADD_TO_TOTAL, [customer, cents])
 
 
 def create_worker(kafka: dict[str, Any], name: str | None = None) -> Processor:
@@ -36,8 +41,7 @@ def create_worker(kafka: dict[str, Any], name: str | None = None) -> Processor:
     return Processor(
         kafka,
         group="billing",
-        topics=["orders"],
-        handle=bill,
+        handle={"orders": bill},
         name=name,
         dead_letter_topic="orders.failed",
         database=f"sqlite:///{database_path()}",

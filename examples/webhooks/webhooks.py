@@ -7,14 +7,13 @@ SHOP_DB name the broker and the SQLite file. Repeat this request, and the total 
 """
 
 import asyncio
-import json
 import os
 import sqlite3
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing
+from dataclasses import dataclass
 
-from confluent_kafka import Message
 from fastapi import FastAPI, Response
 
 from exactlog.eos import Outbox, Processor, ProcessorTransaction
@@ -28,14 +27,20 @@ CREATE TABLE IF NOT EXISTS totals (customer TEXT PRIMARY KEY, cents INTEGER NOT 
 ADD_TO_TOTAL = "INSERT INTO totals VALUES (?, ?) ON CONFLICT (customer) DO UPDATE SET cents = cents + excluded.cents"
 
 
-def add_to_total(record: Message, transaction: ProcessorTransaction) -> None:
-    payment = json.loads(record.value() or b"")
-    transaction.db.execute(ADD_TO_TOTAL, [payment["customer"], payment["cents"]])
+@dataclass
+class Payment:
+    customer: str
+    cents: int
+    paid_at: float
+
+
+def add_to_total(payment: Payment, transaction: ProcessorTransaction) -> None:
+    transaction.db.execute(ADD_TO_TOTAL, [payment.customer, payment.cents])
 
 
 outbox = Outbox(f"sqlite:///{FILE}", name="shop")
 relay = outbox.relay(BROKER)
-totals = Processor(BROKER, group="totals", topics=["payments"], handle=add_to_total, database=f"sqlite:///{FILE}")
+totals = Processor(BROKER, group="totals", handle={"payments": add_to_total}, database=f"sqlite:///{FILE}")
 
 
 @asynccontextmanager
@@ -55,7 +60,7 @@ app = FastAPI(lifespan=lifespan)
 
 @app.post("/payments")
 def pay(webhook_id: str, customer: str, cents: int) -> dict[str, bool]:
-    payment = json.dumps({"customer": customer, "cents": cents, "paid_at": time.time()})
+    payment = Payment(customer, cents, paid_at=time.time())
     with closing(sqlite3.connect(FILE)) as db, db:
         if is_new := outbox.send(db, "payments", payment, key=customer, id=webhook_id):
             db.execute("INSERT INTO payments VALUES (?, ?)", [customer, cents])

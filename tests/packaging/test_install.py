@@ -13,7 +13,7 @@ import pytest
 
 from demo.served_broker import ServedBroker
 from exactlog.testing import Broker
-from tests.architecture.snippets import USUAL_PORT, blocks
+from tests.architecture.snippets import blocks
 from tests.architecture.tree import PROJECT, project_files
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
@@ -86,11 +86,12 @@ def test_installed_package_runs_a_transaction_through_a_restart_and_the_readme(t
     (example,) = (block.text for block in blocks((PROJECT / "README.md").read_text()) if block.file_name)
     with Broker() as broker:
         broker.produce("orders", '{"item": "tea", "count": 2, "price": 300}')
-        command = [python, "-c", example.replace(USUAL_PORT, str(broker.port))]
+        (tmp_path / "billing.py").write_text(example)
+        command = [python, "-m", "exactlog", "run", "billing", "--no-follow", "--quiet", "-b", broker.bootstrap_servers]
         for _ in range(2):
             done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
             assert (done.returncode, done.stderr) == (0, "")
-            assert [invoice.value for invoice in broker.records("invoices")] == [b'{"item": "tea", "cents": 600}']
+            assert [invoice.value for invoice in broker.records("invoices")] == [b'{"item":"tea","cents":600}']
 
 
 def test_required_compilation_fails_without_a_compiler(tmp_path, clone):

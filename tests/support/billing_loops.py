@@ -7,6 +7,9 @@ from types import SimpleNamespace
 
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 
+from exactlog.core.codec.json_values import encode_json
+from exactlog.eos.processing.calls.handlers import combined
+
 TIMEOUT_S = 30
 
 
@@ -15,10 +18,17 @@ class HandWritten:
 
     overrides = ()
 
-    def __init__(self, kafka, *, group, topics, handle, name, **_):
-        self.kafka, self.group, self.topics, self.handle = kafka, group, topics, handle
+    def __init__(self, kafka, *, group, handle, name, **_):
+        self.kafka, self.group, self.topics = kafka, group, list(handle)
+        self.bill = combined(handle, takes_lists=False)
         self.name = name or uuid.uuid4().hex
         self.is_stopping = False
+
+    def handle(self, order, output):
+        def send(topic, value, key):
+            return output.send(topic, encode_json(value), key=key)
+
+        self.bill(order, SimpleNamespace(record=order, send=send))
 
     def stop(self):
         self.is_stopping = True

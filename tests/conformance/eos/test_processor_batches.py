@@ -3,6 +3,7 @@
 import asyncio
 import time
 from contextlib import closing
+from dataclasses import make_dataclass
 from itertools import pairwise
 from types import SimpleNamespace
 
@@ -396,14 +397,16 @@ def test_conflict_halves_the_list_and_blames_no_record(broker, books):
 @pytest.mark.parametrize("statement", [".copy(", "unnest("])
 def test_guides_postgresql_handler_bills_each_good_order(broker, books, statement):
     [block] = [each for each in blocks((PROJECT / "docs/batches.md").read_text()) if statement in each.text]
-    names = {}
+    names = {"Order": make_dataclass("Order", [("customer", str), ("euros", int)])}
     exec(block.text, names)
     books.execute("CREATE TABLE invoices (customer text, cents int)")
-    broker.produce("orders", "five", key="k")
+    for euros in (3, "four", 5):
+        broker.produce("orders", {"customer": "ann", "euros": euros})
 
     batched(broker, names["bill"], database=books.url, **LETTERS).run(follow=False)
 
-    assert books.execute("SELECT cents FROM invoices ORDER BY 1") == numbers_in(broker) == [0, 100, 200, 300, 400]
+    assert books.execute("SELECT cents FROM invoices ORDER BY 1") == [300, 500]
+    assert invoices(broker) == [b'{"cents":300}', b'{"cents":500}']
 
 
 def test_stored_output_of_a_list_is_sent_without_the_handler(broker, books):

@@ -49,7 +49,7 @@ def module(part, broker=None):
 
 
 def test_mocked_transaction_records_the_output():
-    module("create_autospec").transaction.send.assert_called_once_with("invoices", "700", key=b"ada")
+    module("create_autospec").transaction.send.assert_called_once_with("invoices", {"cents": 700}, key=b"ada")
 
 
 def create_django_project(folder, broker):
