@@ -7,7 +7,7 @@ from uuid import UUID
 import msgspec
 
 from exactlog.core.codec.json_values import encode_json, is_object_class
-from exactlog.core.codec.types_header_format import HEADER_NAME, declaration_of, may_need_declaration
+from exactlog.core.codec.types_header_format import HEADER_NAME, NUMERALS, declaration_of
 
 
 class _Dataclass(Protocol):
@@ -30,23 +30,22 @@ def encode_value(value: object) -> tuple[Data, tuple[tuple[str, bytes], ...]]:
         TypeError: the value or one of its fields has an unsupported type.
         ValueError: it has NaN or infinity.
     """
-    if type(value) is not dict:
+    if type(value) is not dict and not is_object_class(type(value)):
         if value is None or isinstance(value, bytes | str):
             return value, ()
-        if not is_object_class(type(value)):
-            raise TypeError(
-                "a record's value must be bytes, text, None, a dict, a dataclass, a msgspec struct or a pydantic "
-                f"model, not {type(value).__name__}; put it into a dict, or serialize it first"
-            )
+        raise TypeError(
+            "a record's value must be bytes, text, None, a dict, a dataclass, a msgspec struct or a pydantic model, "
+            f"not {type(value).__name__}; put it into a dict, or serialize it first"
+        )
     content = encode_json(value)
-    if may_need_declaration(content) and (declaration := declaration_of(value, content)):
+    if content.translate(NUMERALS).find(b'"0') >= 0 and (declaration := declaration_of(value, content)):
         return content, ((HEADER_NAME, declaration),)
     return content, ()
 
 
 def encode_key(key: object) -> Data:
     """Return a record's key. An integer or a UUID becomes its text. Raises `TypeError`."""
-    if key is None or isinstance(key, bytes | str):
+    if type(key) is str or key is None or isinstance(key, bytes | str):
         return key
     if isinstance(key, UUID):
         return str(key)
