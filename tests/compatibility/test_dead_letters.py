@@ -34,8 +34,8 @@ def test_released_letters_of_a_processor_are_redriven(exactlog_own_broker):
 
     header = ("exactlog.redrive", b"orders:billing")
     assert [(each.key, each.value, each.headers) for each in broker.records("orders")] == [
-        (b"a", b"tea", (("trace", b"7"), header)),
-        (None, None, (header,)),
+        (b"a", b"tea", (("trace", b"7"), ("exactlog.pass", b"1 ::orders:0:0 billing"), header)),
+        (None, None, (("exactlog.pass", b"1 ::orders:0:1 billing"), header)),
     ]
 
 

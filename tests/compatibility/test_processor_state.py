@@ -3,23 +3,33 @@
 import shutil
 import sqlite3
 from contextlib import closing
-from unittest.mock import Mock
 
 import pytest
 
+from exactlog.core.group.pass_format import (
+    GroupOffset,
+    Pass,
+    Source,
+    decode_metadata,
+    encode_metadata,
+    pass_header,
+    sources_in,
+)
+from exactlog.core.group.retry_format import steps_header, steps_in
 from exactlog.core.log.positions import ReadPosition
-from exactlog.eos.processing.earlier_letters import checksum_of
 from exactlog.eos.processing.processor_format import (
     LetterTopic,
+    Progress,
     decode_earlier_letters,
     decode_first_positions,
     decode_letter_topic,
-    encode_earlier_letters,
-    encode_first_positions,
+    decode_progress,
     encode_letter_topic,
+    encode_progress,
 )
 from exactlog.errors import DataLossError, DecodeError, LogChangedError
 from exactlog.testing import Broker
+from tests.compatibility.write_passes_fixture import run_shop
 from tests.compatibility.write_processor_fixture import run_billing
 from tests.compatibility.write_rebuild_fixture import run_with_retries
 from tests.http.support import with_client
@@ -79,8 +89,7 @@ def test_row_of_the_earlier_letters_keeps_its_layout():
     row = '{"version":1,"records":[["charges",0,42,891568578]]}'
     letters = {("charges", 0, 42): 891568578}
 
-    assert (decode_earlier_letters(row), encode_earlier_letters(letters)) == (letters, row)
-    assert checksum_of(Mock(key=lambda: b"a", value=lambda: b"bc")) == 891568578
+    assert decode_earlier_letters(row) == letters
     for other in (row.replace(":1,", ":2,"), "{}"):
         with pytest.raises(DecodeError):
             decode_earlier_letters(other)
@@ -90,7 +99,46 @@ def test_row_of_the_first_positions_keeps_its_layout():
     row = '{"version":1,"positions":[["pay.exactlog-retry-1",0,{"offset":8}]]}'
     positions = {("pay.exactlog-retry-1", 0): ReadPosition(8)}
 
-    assert (decode_first_positions(row), encode_first_positions(positions)) == (positions, row)
+    assert decode_first_positions(row) == positions
     for other in (row.replace(":1,", ":2,"), "{}"):
         with pytest.raises(DecodeError):
             decode_first_positions(other)
+
+
+def test_stored_passes_skip_the_copies_of_the_earlier_one_and_run_their_own(tmp_path):
+    unpack(ARCHIVES / "processor_passes_1.tar.gz", tmp_path)
+
+    with Broker(data_dir=tmp_path / "data") as broker:
+        for _ in range(2):
+            broker.clock.advance_ms(
+                max(broker.records("timeouts")[-1].timestamp_ms - broker.clock.now_ms(), 0) + 3_600_000
+            )
+            run_shop(broker, tmp_path / "shop.db")
+
+    with closing(sqlite3.connect(tmp_path / "shop.db")) as database:
+        assert sorted(database.execute("SELECT * FROM bills")) == [(b"jam",), (b"tea",)]
+
+
+def test_pass_keeps_its_layouts():
+    position, current = ReadPosition(8), Pass("9f3c", 5)
+    metadata = "exactlog.processor/2 352441c2 8 db 9f3c:5"
+    row = '{"version":2,"position":{"offset":8},"sent":8,"unsent":"kA==","replaces":"","pass":["9f3c",5]}'
+    header = ("exactlog.pass", b"1 9f3c:00000000-0000-0000-0000-000000000001:orders:0:6,::timeouts:1:2 my group")
+    offset, progress = (
+        GroupOffset(position, has_database=True, current_pass=current),
+        Progress(position, 8, [], "", current),
+    )
+    sources = [
+        Source("9f3c", "00000000-0000-0000-0000-000000000001", "orders", 0, 6),
+        Source("", None, "timeouts", 1, 2),
+    ]
+
+    assert (decode_metadata(8, metadata, cluster_id="abc"), encode_metadata(offset, cluster_id="abc")) == (
+        offset,
+        metadata,
+    )
+    assert (decode_progress(row), encode_progress(progress)) == (progress, row)
+    assert (sources_in([header], "my group"), pass_header("my group", sources)) == (sources, header)
+    assert sources_in([header], "other") == []
+    assert steps_header([60_000, 5]) == ("exactlog.retry.steps", b"60000,5")
+    assert steps_in([("exactlog.retry.steps", b"60000,5")]) == [60_000, 5]

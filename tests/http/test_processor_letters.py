@@ -44,7 +44,8 @@ def test_edited_letter_is_sent_to_its_source_for_its_group_only(broker, http, to
     submit(http, f"{letters}/resend?{FIRST}", key="key", value="3", headers="")
 
     _, order = broker.records(topic)
-    assert (order.value, order.headers) == (b"3", (("exactlog.redrive", f"{topic}:eu billing".encode()),))
+    assert order.value == b"3"
+    assert order.headers == (("exactlog.pass", b"1  eu billing"), ("exactlog.redrive", f"{topic}:eu billing".encode()))
     assert len(broker.records(letters)) == 1
 
 

@@ -14,16 +14,10 @@ from confluent_kafka import Producer
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
+from exactlog.core.group.pass_format import GroupOffset, decode_metadata, encode_metadata
 from exactlog.core.log.positions import ReadPosition
 from exactlog.eos import FatalError, RecordFailedError
-from exactlog.eos.processing.processor_format import (
-    GroupOffset,
-    Progress,
-    decode_metadata,
-    decode_progress,
-    encode_metadata,
-    encode_progress,
-)
+from exactlog.eos.processing.processor_format import Progress, decode_progress, encode_progress
 from exactlog.errors import ConfigError, DecodeError, LogChangedError
 from exactlog.sql import guard
 from exactlog.sql.errors import StoreRejectedError
@@ -560,4 +554,4 @@ def test_stored_formats_of_version_1_do_not_change():
     assert (encode_metadata(offset, cluster_id="abc"), encode_progress(progress)) == (metadata, row)
     assert (decode_metadata(8, metadata, cluster_id="abc"), decode_progress(row)) == (offset, progress)
     with pytest.raises(DecodeError):
-        decode_progress(row.replace('"version":1', '"version":2'))
+        decode_progress(row.replace('"version":1', '"version":3'))

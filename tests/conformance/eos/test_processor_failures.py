@@ -8,6 +8,7 @@ from itertools import count
 import pytest
 from confluent_kafka import Producer
 
+from exactlog.core.group.pass_format import pass_header
 from exactlog.core.group.share.dead_letter_format import redrive_header
 from exactlog.eos import FatalError, RetriableError
 from exactlog.eos.processing.group import clients
@@ -163,7 +164,8 @@ def test_dead_letter_topic_that_may_expire_gets_one_warning(expiring_broker, cap
 
 def test_redriven_record_is_skipped_only_by_other_groups_in_its_topic(broker):
     for group, topic in [("billing", "orders"), ("audit", "orders"), ("audit", "carts")]:
-        broker.produce("orders", f"{group} {topic}", headers=[redrive_header(group_id=group, topic=topic)])
+        headers = [pass_header(group, []), redrive_header(group_id=group, topic=topic)]
+        broker.produce("orders", f"{group} {topic}", headers=headers)
 
     def forward(order, transaction):
         transaction.send("invoices", order.value(), headers=order.headers())

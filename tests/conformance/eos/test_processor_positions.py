@@ -10,9 +10,9 @@ from confluent_kafka import Consumer, TopicPartition
 
 from exactlog.cli.main import main
 from exactlog.client import NewRecord
+from exactlog.core.group.pass_format import GroupOffset, encode_metadata
 from exactlog.core.log.positions import ReadPosition
 from exactlog.eos.processing.positions import histories, starts
-from exactlog.eos.processing.processor_format import GroupOffset, encode_metadata
 from exactlog.errors import DataLossError, LogChangedError
 from exactlog.testing import Broker
 from tests.conformance.eos import processors

@@ -65,6 +65,7 @@ def test_failed_record_gets_one_call_in_each_step_and_becomes_an_ordinary_letter
     assert (letter.key, letter.value) == (b"k", b"2")
     assert dict(letter.headers) == {
         "by": b"ada",
+        "exactlog.pass": dict(broker.records(FIRST)[0].headers)["exactlog.pass"],
         "__dlq.errors.topic": b"orders",
         "__dlq.errors.partition": b"0",
         "__dlq.errors.offset": b"2",
@@ -129,17 +130,16 @@ def test_interrupted_call_uses_up_no_step(broker):
     assert broker.records(SECOND) == broker.records("failed") == []
 
 
-@pytest.mark.parametrize(("steps", "wait_s"), [([600], 600), ([], 0)])
-def test_removed_step_strands_no_record(broker, steps, wait_s):
+@pytest.mark.parametrize("steps", [[600], []])
+def test_removed_step_strands_no_record(broker, steps):
     failing = processor(broker, fail_at_two, clock=broker.clock, **STEPS)
     for seconds in (0, 600):
         run_after(broker, seconds, failing)
     fixed = processor(broker, retry_delays_s=steps, clock=broker.clock)
 
-    if wait_s:
-        fixed.run(follow=False)
-        assert invoices(broker) == OTHERS
-    run_after(broker, wait_s, fixed)
+    fixed.run(follow=False)
+    assert invoices(broker) == OTHERS
+    run_after(broker, STEPS["retry_delays_s"][1], fixed)
 
     assert invoices(broker) == [*OTHERS, b"2"]
 

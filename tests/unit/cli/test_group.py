@@ -110,7 +110,7 @@ def test_describe_shows_a_processors_metadata_only_as_json(run, exactlog_broker,
     Processor(address, group=exactlog_group, topics=topic, handle=lambda _record, _txn: None).run(follow=False)
 
     assert run("group", "describe", exactlog_group, "-o", "table").out.split()[-1] == "(processor)"
-    assert run("group", "describe", exactlog_group).value["offsets"][0]["metadata"].startswith("exactlog.processor/1 ")
+    assert run("group", "describe", exactlog_group).value["offsets"][0]["metadata"].startswith("exactlog.processor/2 ")
 
 
 def test_describe_shows_other_metadata_as_its_program_wrote_it(run, exactlog_broker, exactlog_group, topic):

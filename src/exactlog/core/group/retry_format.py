@@ -1,6 +1,6 @@
 """The names and the records of a processor's retry topics. See docs/formats/retry_format.md.
 
-A retry record is a copy of a failed record, with two more headers. They differ from a dead letter's, so that a redrive
+A retry record is a copy of a failed record, with further headers. They differ from a dead letter's, so that a redrive
 cannot send back a record that is still being retried.
 """
 
@@ -16,6 +16,8 @@ RETRY_INFIX: Final = ".exactlog-retry-"
 _TOPIC: Final = re.compile(rf"(.+){re.escape(RETRY_INFIX)}([1-9][0-9]*)")
 _ERROR_HEADER: Final = "exactlog.retry.error"
 SOURCE_HEADER: Final = "exactlog.retry.source"
+_STEPS_HEADER: Final = "exactlog.retry.steps"
+_STEPS: Final = re.compile(rb"\d{1,19}(,\d{1,19})*")
 _SOURCE: Final = re.compile(rb"1:([a-zA-Z0-9._-]+):(\d{1,10}):(\d{1,19}):(\d):(-?\d{1,19})")
 
 
@@ -50,6 +52,16 @@ def encode_retry_headers(headers: Sequence[Header], source: RetrySource, reason:
     """Return the headers of a retry record, given those of the original."""
     position = ":".join(map(str, (1, *source)))
     return [*headers, (_ERROR_HEADER, reason.encode(errors="replace")), (SOURCE_HEADER, position.encode())]
+
+
+def steps_header(steps_ms: Sequence[int]) -> Header:
+    return _STEPS_HEADER, ",".join(map(str, steps_ms)).encode()
+
+
+def steps_in(headers: Sequence[Header]) -> list[int]:
+    """Return the delays in milliseconds that a retry record was written with, or none if it does not name them."""
+    value = dict(headers).get(_STEPS_HEADER) or b""
+    return [*map(int, value.split(b","))] if _STEPS.fullmatch(value) else []
 
 
 def decode_retry_headers(headers: Sequence[Header]) -> tuple[RetrySource, list[Header]] | None:

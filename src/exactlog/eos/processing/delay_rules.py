@@ -11,7 +11,14 @@ from math import ceil
 from time import time
 from typing import Any
 
-from exactlog.core.group.retry_format import Header, RetrySource, RetryStep, decode_retry_headers, retry_step_of
+from exactlog.core.group.retry_format import (
+    Header,
+    RetrySource,
+    RetryStep,
+    decode_retry_headers,
+    retry_step_of,
+    steps_in,
+)
 from exactlog.core.model.clock import Clock
 from exactlog.eos.processing.records import Record, headers_of
 from exactlog.eos.runtime.output import CURRENT_TIME, Output
@@ -62,13 +69,20 @@ class Delays:
         return RetryStep(self._group, step).topic
 
     def delay_ms(self, topic: str) -> int | None:
-        """Return a topic's delay, or None if it has none. A removed step has the delay of the last remaining one."""
+        """Return a topic's delay, or None if it has none. A retry record can have another: see `due_ms`."""
         if step := self.step_of(topic):
             return [0, *self.steps_ms[:step]][-1]
         return self.topics_ms.get(topic)
 
     def due_ms(self, record: Record) -> int:
-        return record.timestamp()[1] + (self.delay_ms(record.topic()) or 0)
+        if step := self.step_of(record.topic()):
+            return record.timestamp()[1] + [0, *self.steps_of(record)[:step]][-1]
+        return record.timestamp()[1] + self.topics_ms.get(record.topic(), 0)
+
+    def steps_of(self, record: Record) -> list[int]:
+        """Return a record's steps. A retry keeps its own, so that a rollback neither runs it early nor ends it."""
+        own = steps_in(headers_of(record) or ()) if self.step_of(record.topic()) else []
+        return own + self.steps_ms[len(own) :]
 
     def age_s(self, record: Record) -> float | None:
         """Return the time since a record became due, or None if it has no timestamp."""
@@ -77,7 +91,7 @@ class Delays:
     def next_retry_topic(self, record: Record) -> str | None:
         """Return the topic in which a failed record waits, or None if it has used all steps."""
         step = self.step_of(record.topic()) + 1
-        return self.retry_topic(step) if step <= len(self.steps_ms) else None
+        return self.retry_topic(step) if step <= len(self.steps_of(record)) else None
 
     def original(self, record: Record) -> Record:
         """Return the record that the handler sees and a dead letter names. Raises `DecodeError`."""

@@ -5,10 +5,10 @@ from collections.abc import Iterable
 from time import sleep
 from typing import Final
 
-from exactlog.eos.processing.earlier_letters import EarlierLetters
 from exactlog.eos.processing.lists.list_limits import ListLimits
 from exactlog.eos.processing.monitoring.metrics import ProcessorMetrics
 from exactlog.eos.processing.options import ProcessorOptions
+from exactlog.eos.processing.passes import Passes
 from exactlog.eos.processing.records import Record
 from exactlog.eos.runtime.certificates import CertificateWatch
 from exactlog.eos.runtime.settings import selects
@@ -23,7 +23,6 @@ class ProcessorJob:
     Attributes:
         retry_topics: the group's retry topics in order, as of the run's start. They include those of removed steps.
         undelayed_topics: the named topics without a delay, and those that a pattern is known to select.
-        earlier_letters: the records to skip, as of the last read of the database's positions.
         accepts_loss: the run's `accept_loss`.
         may_refill: the run's `refill`.
         discards_output: whether a refill is in progress.
@@ -42,7 +41,7 @@ class ProcessorJob:
         self.has_pattern = any(each.startswith("^") for each in options.topics)
         self.undelayed_topics: set[str] = set()
         self.note_topics(each for each in options.topics if not each.startswith("^"))
-        self.earlier_letters: EarlierLetters = {}
+        self.passes = Passes(options.group, options.delays)
         self.accepts_loss = False
         self.may_refill = False
         self.discards_output = False

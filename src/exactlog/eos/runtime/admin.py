@@ -197,12 +197,6 @@ class TopicAdmin:
         request: Future[Any] = requests[group]
         return request
 
-    def commit(self, group: str, offsets: list[TopicPartition]) -> None:
-        """Commit offsets without being a member. The broker rejects that while the group has one."""
-        for each in self._coordinator_result(self.begin_commit(group, offsets)).topic_partitions:
-            if each.error is not None:
-                raise KafkaException(each.error)
-
     def group_phase(self, group: str) -> GroupPhase:
         found = self._classic_group(group)
         if found is None:

@@ -8,7 +8,7 @@ group and the topic that it is for, so that the processors of other groups do no
 """
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from functools import lru_cache
 from hashlib import sha256
 from typing import Final
@@ -16,6 +16,7 @@ from uuid import UUID
 
 from msgspec import Struct
 
+from exactlog.core.group.pass_format import FIRST_FORMAT_PASS, PASS_HEADER, Source, pass_header, sources_in
 from exactlog.core.group.share.failures import FailureCause
 from exactlog.core.model.ids import TimestampMs, TopicPartition
 from exactlog.core.record.batch_builder import NewRecord
@@ -31,6 +32,7 @@ _DELIVERY_COUNT: Final = "__dlq.errors.delivery.count"
 _MESSAGE: Final = "__dlq.errors.message"
 _TOPIC_ID: Final = "exactlog.dlq.topic.id"
 REDRIVE_HEADER: Final = "exactlog.redrive"
+_NOT_FORWARDED: Final = (REDRIVE_HEADER, PASS_HEADER)
 
 _PLAIN_GROUP_ID: Final = re.compile(r"[a-z0-9_-]{1,200}")
 
@@ -55,6 +57,12 @@ class DeadLetter(Struct, frozen=True, kw_only=True):
     @property
     def is_from_processor(self) -> bool:
         return self.delivery_count == 0
+
+    @property
+    def sources(self) -> list[Source]:
+        """The records that have caused a processor's letter. Without the header of a pass, that is the failed one."""
+        found = sources_in(self.copy.headers if self.copy else (), self.group_id)
+        return [Source(FIRST_FORMAT_PASS.id, None, *self.source, self.offset)] if found is None else found
 
     def may_be_from(self, topic_id: UUID | None) -> bool:
         """Return False if the topic was recreated or moved, so that `offset` names another record there."""
@@ -96,11 +104,19 @@ def encode_dead_letter(letter: DeadLetter, *, now_ms: TimestampMs) -> NewRecord:
 
 
 def processor_letter_headers(
-    headers: Iterable[tuple[str, bytes | None]], *, group_id: str, topic: str, partition: int, offset: int, message: str
+    headers: Iterable[tuple[str, bytes | None]],
+    *,
+    group_id: str,
+    topic: str,
+    partition: int,
+    offset: int,
+    message: str,
+    sources: Sequence[Source] = (),
 ) -> list[tuple[str, bytes | None]]:
     """Return the headers of a processor's letter, given those of the failed record. The key and value stay the same."""
     fields = {TOPIC_HEADER: topic, _PARTITION: partition, _OFFSET: offset, GROUP_HEADER: group_id, _MESSAGE: message}
     kept = [header for header in without_redrive_header(headers) if not header[0].startswith(_PREFIX)]
+    kept += [pass_header(group_id, sources)] if sources else []
     return [*kept, *((name, str(value).encode(errors="replace")) for name, value in fields.items())]
 
 
@@ -131,10 +147,11 @@ def redrive_header(*, group_id: str, topic: str) -> tuple[str, bytes]:
     return REDRIVE_HEADER, f"{topic}:{group_id}".encode()  # a topic's name has no colon
 
 
-def redriven_record(record: NewRecord, letter: DeadLetter) -> NewRecord:
-    """Return the record to send back for a processor's letter."""
+def redriven_record(record: NewRecord, letter: DeadLetter, *, is_corrected: bool = False) -> NewRecord:
+    """Return the record to send back for a processor's letter. A corrected one is new input, which no pass replaces."""
+    origin = pass_header(letter.group_id, [] if is_corrected else letter.sources)
     header = redrive_header(group_id=letter.group_id, topic=letter.source.topic)
-    return NewRecord(record.value, record.key, (*without_redrive_header(record.headers), header))
+    return NewRecord(record.value, record.key, (*without_redrive_header(record.headers), origin, header))
 
 
 def moved_headers(headers: Headers, *, source: str, target: str) -> Headers:
@@ -174,4 +191,4 @@ def redriven_for(headers: Iterable[tuple[str, bytes | None]], *, topic: str) -> 
 
 def without_redrive_header[Value](headers: Iterable[tuple[str, Value]]) -> list[tuple[str, Value]]:
     """Return the headers that may be forwarded to a new record, which no group may skip."""
-    return [header for header in headers if header[0] != REDRIVE_HEADER]
+    return [header for header in headers if header[0] not in _NOT_FORWARDED]

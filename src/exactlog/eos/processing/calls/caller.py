@@ -24,7 +24,6 @@ from exactlog.eos.processing.calls.crash_point import crash_if_requested
 from exactlog.eos.processing.calls.event_loops import RunCoroutine
 from exactlog.eos.processing.calls.foreign_retries import foreign_retry_error, is_foreign
 from exactlog.eos.processing.calls.handler_tasks import complete
-from exactlog.eos.processing.earlier_letters import has_letter
 from exactlog.eos.processing.job import ProcessorJob
 from exactlog.eos.processing.records import Record, contents_of, count_records, headers_of, restore
 from exactlog.eos.runtime.output import Output
@@ -106,6 +105,7 @@ class HandlerCaller:
             del transaction  # from here on, only the user's code keeps it alive
             with self._closing(result, reference):
                 await complete(result, reference, job)
+            job.passes.mark_timeouts(record, outputs)
             if span is not None:
                 span.add_headers(outputs)
         except (Exception, CancelledError) as error:  # noqa: BLE001  the user's code
@@ -131,7 +131,9 @@ class HandlerCaller:
                 histogram.observe(each)
 
     def _to_show(self, record: Record, headers: list[Header]) -> Record | None:
-        """Return what the handler gets for a record with headers, or None if it is a copy for another group."""
+        """Return what the handler gets for a record with headers, or None if it is a copy for another group or pass."""
+        if self._job.passes.is_replaced(record, headers):
+            return None
         options, topic = self._job.options, record.topic()
         if retry_step_of(topic) is None:
             return None if is_redriven_for_another_group(headers, group_id=options.group, topic=topic) else record
@@ -149,7 +151,8 @@ class HandlerCaller:
     ) -> CallResults:
         job = self._job
         tracer, needs_commit = self._tracer, self._needs_commit
-        running_calls, letters = job.running_calls, job.earlier_letters
+        running_calls, letters = job.running_calls, job.passes.earlier_letters
+        has_timeouts = bool(job.options.delays.topics_ms)
         call_id = id(records)
         thread_id = threading.get_ident()
         now = monotonic()
@@ -159,7 +162,7 @@ class HandlerCaller:
         transaction: ProcessorTransaction | None
         for record in records:
             shown = self._to_show(record, headers) if (headers := headers_of(record)) else record
-            if shown is None or (letters and has_letter(letters, record)):
+            if shown is None or (letters and job.passes.has_earlier_letter(record)):
                 handled.append((record, SkippedOutput()))
                 continue
             if headers and is_foreign(job.options, shown):
@@ -183,6 +186,8 @@ class HandlerCaller:
                     size_bytes += sum(len(output[1] or b"") for output in outputs)
                 if job.discards_output:
                     outputs.clear()
+                if has_timeouts:
+                    job.passes.mark_timeouts(record, outputs)
                 if span is not None:
                     span.add_headers(outputs)  # before a database checks and stores the output
                 if after_each is not None:

@@ -3,7 +3,8 @@
 from typing import Final
 
 from exactlog.client.handler_errors import Reaction, WorkerKind, reaction_to
-from exactlog.core.group.retry_format import RetrySource, encode_retry_headers
+from exactlog.core.group.pass_format import Source, pass_header
+from exactlog.core.group.retry_format import RetrySource, encode_retry_headers, steps_header
 from exactlog.core.group.share.dead_letter_format import processor_letter_headers
 from exactlog.eos.errors import RecordFailedError
 from exactlog.eos.processing.batch import DeadLetterOutput, RetryOutput
@@ -25,7 +26,9 @@ def next_step(options: ProcessorOptions, record: Record, error: BaseException) -
     return None if isinstance(error, FINAL_ERRORS) else options.delays.next_retry_topic(record)
 
 
-def failure_output(options: ProcessorOptions, record: Record, error: BaseException) -> DeadLetterOutput:
+def failure_output(
+    options: ProcessorOptions, sources: list[Source], record: Record, error: BaseException
+) -> DeadLetterOutput:
     """Return a failed record's copy for its next step, or its letter.
 
     If it has neither, raise `RecordFailedError` or the `ForeignRetryError`.
@@ -34,6 +37,7 @@ def failure_output(options: ProcessorOptions, record: Record, error: BaseExcepti
     if (topic := next_step(options, record, error)) is not None:
         source = RetrySource(original.topic(), original.partition(), original.offset(), *original.timestamp())
         headers = encode_retry_headers(original.headers() or (), source, reason_of(error))
+        headers += [steps_header(options.delays.steps_of(record)), pass_header(options.group, sources)]
         return RetryOutput([(topic, record.value(), record.key(), ANY_PARTITION, CURRENT_TIME, [*headers])])
     if options.dead_letter_topic is None:
         if isinstance(error, ForeignRetryError):
@@ -45,6 +49,7 @@ def failure_output(options: ProcessorOptions, record: Record, error: BaseExcepti
         topic=original.topic(),
         partition=original.partition(),
         offset=original.offset(),
+        sources=sources,
         message=f"{error}. {error.hint}" if isinstance(error, ForeignRetryError) else reason_of(error),
     )
     return DeadLetterOutput(

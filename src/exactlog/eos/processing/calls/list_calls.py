@@ -19,7 +19,6 @@ from exactlog.eos.processing.batch import BATCH_BYTES_MAX, Handled, ProcessorTra
 from exactlog.eos.processing.calls.caller import CallResults, HandlerCaller
 from exactlog.eos.processing.calls.event_loops import RunCoroutine
 from exactlog.eos.processing.calls.failures import is_outage
-from exactlog.eos.processing.earlier_letters import has_letter
 from exactlog.eos.processing.job import ProcessorJob
 from exactlog.eos.processing.records import (
     Record,
@@ -118,11 +117,11 @@ class ListCaller(HandlerCaller):
         if retry_step_of(topic) is not None:  # the originals of its neighbors may be in other partitions
             return records[start : start + 1]
         members = records[start : start + self._job.list_limits.limit(partition)]
-        letters = self._job.earlier_letters
+        letters = self._job.passes.earlier_letters
         for count, record in enumerate(members):
             if record.partition() != index or record.topic() != topic:
                 return members[:count]
             is_for_others = (headers := headers_of(record)) and self._to_show(record, headers) is None
-            if is_for_others or (letters and has_letter(letters, record)):
+            if is_for_others or (letters and self._job.passes.has_earlier_letter(record)):
                 return members[: max(count, 1)]
         return members

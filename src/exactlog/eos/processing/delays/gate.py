@@ -14,7 +14,8 @@ group's offsets need not be stable, because an older offset only delays the rele
 """
 
 import logging
-from collections.abc import Collection
+from collections.abc import Callable, Collection
+from functools import partial
 from math import inf
 from time import monotonic
 from typing import Final
@@ -28,6 +29,7 @@ from exactlog.eos.processing.delays.retry_topics import find_retry_topic
 from exactlog.eos.processing.input.assignment import Assignment
 from exactlog.eos.processing.input.partition import PartitionState, PendingRecord
 from exactlog.eos.processing.job import ProcessorJob
+from exactlog.eos.processing.records import Record, headers_of
 from exactlog.eos.runtime.admin import TopicAdmin
 from exactlog.eos.runtime.interruptions import RestartNeededError
 from exactlog.eos.runtime.settings import selects
@@ -43,9 +45,16 @@ _CLOCK_SKEW_MS_MAX: Final = 60_000
 
 
 class DelayGate:
-    """The barriers of one loop. It stores nothing, so a new loop or worker just begins a new barrier."""
+    """The barriers of one loop. It stores nothing, so a new loop or worker just begins a new barrier.
 
-    def __init__(self, job: ProcessorJob, admin: TopicAdmin, assignment: Assignment) -> None:
+    `load_pass` returns whether it has learned the pass over another worker's partition.
+    """
+
+    def __init__(
+        self, job: ProcessorJob, admin: TopicAdmin, assignment: Assignment, load_pass: Callable[[PartitionKey], bool]
+    ) -> None:
+        self._load_pass = load_pass
+        self._known_passes: set[PartitionKey] = set()
         self._job = job
         self._delays = job.options.delays
         self._admin = admin
@@ -60,8 +69,9 @@ class DelayGate:
         self._skewed_since: float | None = None
         self._checked_topics: set[str] = set()
 
-    def check_retention(self, topics: Collection[str]) -> None:
+    def note_assigned(self, topics: Collection[str]) -> None:
         """Raise `ConfigError` if the records of a newly assigned topic can be deleted before they are due."""
+        self._known_passes.clear()  # the group may have been empty, and been reset
         for topic in set(topics) - self._checked_topics:
             self._checked_topics.add(topic)
             if delay_ms := self._delays.delay_ms(topic):
@@ -83,9 +93,21 @@ class DelayGate:
                 self._check_barrier()
             for partition in partitions:
                 until_ms = self._passed_ms if partition.key[0] in self._delays.topics_ms else now_ms
-                released += self._assignment.admit(partition, until_ms)
+                released += self._assignment.admit(partition, partial(self._is_released, until_ms))
         self._report(partitions)
         return released
+
+    def _is_released(self, until_ms: float, record: Record) -> bool:
+        """Return whether a record is due, and the worker knows whether a later pass has replaced it."""
+        if self._delays.due_ms(record) > until_ms:
+            return False
+        for source in self._job.passes.sources_of(record, headers_of(record) or ()):
+            if (key := (source.topic, source.partition)) not in self._known_passes:
+                own = self._assignment.partitions.get(key)
+                if own.is_start_unknown if own is not None else not self._load_pass(key):
+                    return False
+                self._known_passes.add(key)
+        return True
 
     def waits_for_next_run(self, partition: PartitionState) -> bool:
         """Return whether a partition's due timeout waits for a retry that this run will never handle.

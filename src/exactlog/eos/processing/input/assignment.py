@@ -111,13 +111,12 @@ class Assignment:
                     self.pause(partition)  # not earlier, because a pause discards the records that were fetched ahead
                 yield pending
 
-    def admit(self, partition: PartitionState, until_ms: float) -> list[PendingRecord]:
-        """Make a delayed partition's first records ready if they were due by a time, and return them."""
+    def admit(self, partition: PartitionState, is_released: Callable[[Record], bool]) -> list[PendingRecord]:
+        """Make a delayed partition's first records ready if they are released, and return them."""
         admitted: list[PendingRecord] = []
         waiting = partition.waiting
-        newest_ms = until_ms - (partition.delay_ms or 0)
         room = 0 if partition.is_held else _ADMITTED_RECORDS_MAX - len(partition.unhandled)
-        while waiting and len(admitted) < room and waiting[0].timestamp()[1] <= newest_ms:
+        while waiting and len(admitted) < room and is_released(waiting[0]):
             partition.waiting_bytes -= memory_bytes(waiting[0])
             admitted.append(PendingRecord(waiting.popleft(), partition, next(self._ranks)))
         partition.unhandled += admitted

@@ -16,11 +16,12 @@ from typing import TYPE_CHECKING, Final
 
 from confluent_kafka import KafkaException
 
+from exactlog.core.group.pass_format import GroupOffset
 from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.processing.job import ProcessorJob
 from exactlog.eos.processing.positions.row_gaps import RowGap, gaps_between, group_offsets, is_input
 from exactlog.eos.processing.positions.starts import report_gap
-from exactlog.eos.processing.processor_format import GroupOffset, LetterTopic, Progress
+from exactlog.eos.processing.processor_format import LetterTopic, Progress
 from exactlog.eos.runtime.admin import TopicAdmin
 from exactlog.eos.runtime.interruptions import DatabaseOutageError, RestartNeededError
 

@@ -3,11 +3,12 @@
 from collections.abc import Mapping
 from typing import NamedTuple
 
+from exactlog.core.group.pass_format import GroupOffset
 from exactlog.core.log.positions import ReadPosition
 from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.processing.job import ProcessorJob
 from exactlog.eos.processing.positions.stable_offsets import decode_offsets
-from exactlog.eos.processing.processor_format import GroupOffset, Progress, print_group_offset
+from exactlog.eos.processing.processor_format import Progress, print_group_offset
 from exactlog.eos.runtime.admin import TopicAdmin
 from exactlog.eos.runtime.settings import selects
 

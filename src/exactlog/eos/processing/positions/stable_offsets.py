@@ -6,8 +6,8 @@ from typing import Final
 from confluent_kafka import Consumer, KafkaException, TopicPartition
 
 from exactlog.core.group.limits import is_processor_group
+from exactlog.core.group.pass_format import GroupOffset, decode_metadata
 from exactlog.eos.consumer_state import PartitionKey
-from exactlog.eos.processing.processor_format import GroupOffset, decode_metadata
 
 _TIMEOUT_S: Final = 1.0
 _TRANSIENT: Final = frozenset(

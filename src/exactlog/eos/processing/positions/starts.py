@@ -13,10 +13,12 @@ one that is behind `sent` shows a restored log. Those stop the run unless it acc
 """
 
 import logging
+import secrets
 import shlex
 
 from msgspec.structs import replace
 
+from exactlog.core.group.pass_format import GroupOffset, Pass
 from exactlog.core.log.positions import (
     ChangeKind,
     LogChange,
@@ -29,7 +31,7 @@ from exactlog.core.model.errors import DataLossError, ExactlogError, LogChangedE
 from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.processing.job import ProcessorJob
 from exactlog.eos.processing.positions.row_gaps import RowGap, gap_between
-from exactlog.eos.processing.processor_format import GroupOffset, Progress, Unsent, print_group_offset
+from exactlog.eos.processing.processor_format import Progress, Unsent, print_group_offset
 from exactlog.eos.runtime.interruptions import RestartNeededError
 
 _logger = logging.getLogger("exactlog.eos")
@@ -52,21 +54,31 @@ class StartResolver:
             self._report_change(change)
         return change is None
 
-    def without_database(self, group: GroupOffset | None) -> ReadPosition:
+    def without_database(self, group: GroupOffset | None) -> GroupOffset:
         if group is not None and group.has_database:
             self._report(
                 "the group has a database, but this processor has none, so its rows would be missing",
                 "Pass database=. To continue without it, call run(accept_loss=True) once.",
             )
-        return self._checked(group and group.position)
+        position = self._checked(group and group.position)
+        return GroupOffset(position, current_pass=self._pass_of(group, position))
 
     def with_database(self, label: str, group: GroupOffset | None, stored: Progress | None) -> Progress:
-        position, unsent = self._reconcile(label, group, stored)
-        position = self._checked(position)
+        chosen, unsent = self._reconcile(label, group, stored)
+        position = self._checked(chosen)
+        current = stored.current_pass if stored and chosen is stored.position else self._pass_of(group, position)
         unsent = [each for each in unsent if each[0] < position.offset]
         if group is not None and group.has_database and group.position == position:
-            return Progress(position, position.offset, [])
-        return Progress(position, unsent[0][0] if unsent else position.offset, unsent, print_group_offset(group))
+            return Progress(position, position.offset, [], "", current)
+        sent = unsent[0][0] if unsent else position.offset
+        return Progress(position, sent, unsent, print_group_offset(group), current)
+
+    def _pass_of(self, group: GroupOffset | None, position: ReadPosition) -> Pass:
+        """Return the pass of the group's offset, or begin one. See `passes` for the start in a retry topic."""
+        if group is not None and group.current_pass is not None:
+            return group.current_pass
+        has_forgotten = group is None and self._job.passes.is_new_group and self._options.delays.step_of(self._topic)
+        return Pass(secrets.token_hex(8), self._history.end_offset if has_forgotten else position.offset)
 
     def _reconcile(
         self, label: str, group: GroupOffset | None, stored: Progress | None
@@ -112,8 +124,9 @@ class StartResolver:
 
     def _checked(self, position: ReadPosition | None) -> ReadPosition:
         history = self._history
-        if position is None and history.complete_from and self._options.delays.step_of(self._topic):
-            position = ReadPosition(0)  # a group that starts again has an offset here, so the deleted retries waited
+        is_retry_topic = self._options.delays.step_of(self._topic)
+        if position is None and history.complete_from and is_retry_topic and not self._job.passes.is_new_group:
+            position = ReadPosition(0)  # the deleted retries were waiting
         if position is None:
             _logger.info(
                 "Group %s has no offset in %s, and starts at its oldest record, offset %d.",

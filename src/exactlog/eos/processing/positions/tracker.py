@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 from confluent_kafka import KafkaException, TopicPartition
 
+from exactlog.core.group.pass_format import GroupOffset, encode_metadata
 from exactlog.core.log.positions import PartitionHistory, ReadPosition, check_continuity, check_tombstones
 from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.processing.batch import Handled
@@ -23,9 +24,9 @@ from exactlog.eos.processing.input.partition import PartitionState, PendingRecor
 from exactlog.eos.processing.job import ProcessorJob
 from exactlog.eos.processing.positions.database_check import DatabaseCheck
 from exactlog.eos.processing.positions.histories import HistoryFetcher
+from exactlog.eos.processing.positions.row_gaps import is_input
 from exactlog.eos.processing.positions.stable_offsets import decode_offsets, stable_offsets
 from exactlog.eos.processing.positions.starts import StartResolver
-from exactlog.eos.processing.processor_format import GroupOffset, encode_metadata
 from exactlog.eos.processing.records import position_after
 from exactlog.eos.runtime.admin import TIMEOUT_S, TopicAdmin
 from exactlog.eos.runtime.interruptions import RestartNeededError
@@ -101,7 +102,7 @@ class PositionTracker:
         for partition in starts.keys() & self._reached.keys():
             starts[partition].check_same_log(self._reached[partition])
         if self._sql is None:
-            positions = {each: start.without_database(groups.get(each)) for each, start in starts.items()}
+            offsets = {each: start.without_database(groups.get(each)) for each, start in starts.items()}
         else:
             progress = {
                 each: start.with_database(self._sql.label, groups.get(each), stored.get(each))
@@ -109,7 +110,9 @@ class PositionTracker:
             }
             self._sql.warn_if_renamed({topic for topic, _ in starts.keys() - groups.keys() - stored.keys()})
             self._sql.save(progress)
-            positions = {each: progress[each].position for each in starts}
+            offsets = {each: GroupOffset(row.position, True, row.current_pass) for each, row in progress.items()}  # noqa: FBT003
+        self._job.passes.current |= offsets
+        positions = {each: offset.position for each, offset in offsets.items()}
         if self._database_check is not None:
             self._database_check.record_letter_topic()
         points = {}
@@ -117,7 +120,7 @@ class PositionTracker:
             self._reached[partition] = position
             unsent = [] if self._sql is None else self._sql.unsent(partition)
             # The start lies after the stored output. If it committed first, a crash would lose that output.
-            needs_save = not unsent and groups.get(partition) != self._as_offset(position)
+            needs_save = not unsent and groups.get(partition) != offsets[partition]
             points[partition] = StartPoint(position, histories[partition], unsent, position if needs_save else None)
         self._checked_at = monotonic()
         # The starts need no transaction of their own if a batch follows.
@@ -153,6 +156,18 @@ class PositionTracker:
             if each.error is not None:  # the partition must not pass for one without an offset
                 raise KafkaException(each.error)
         return decode_offsets(offsets, cluster_id=self._cluster_id)
+
+    def load_pass(self, consumer: Any, partition: PartitionKey) -> bool:
+        """Learn the pass over another worker's partition. Return False if its owner has yet to commit that.
+
+        The offset must be stable, because a copy can be visible before the offset that has committed with it.
+        """
+        found = decode_offsets(stable_offsets(consumer, [partition]) or (), cluster_id=self._cluster_id).get(partition)
+        if found is not None and found.current_pass is not None:
+            self._job.passes.current[partition] = found
+            return True
+        self._job.passes.current.pop(partition, None)
+        return not is_input(self._job, partition[0]) or partition not in self._admin.high_watermarks(partition[:1])
 
     def discard(self, partitions: Iterable[PartitionState]) -> None:
         """Stop writing the database's positions of these partitions."""
@@ -270,7 +285,7 @@ class PositionTracker:
 
     def as_offsets(self, positions: Mapping[PartitionKey, ReadPosition]) -> list[TopicPartition]:
         return [
-            TopicPartition(*each, at.offset, encode_metadata(self._as_offset(at), cluster_id=self._cluster_id))
+            TopicPartition(*each, at.offset, encode_metadata(self._as_offset(each, at), cluster_id=self._cluster_id))
             for each, at in positions.items()
         ]
 
@@ -281,5 +296,5 @@ class PositionTracker:
         if self._sql is not None:
             self._sql.note_committed(positions)
 
-    def _as_offset(self, position: ReadPosition) -> GroupOffset:
-        return GroupOffset(position, has_database=self._sql is not None)
+    def _as_offset(self, partition: PartitionKey, position: ReadPosition) -> GroupOffset:
+        return self._job.passes.current[partition]._replace(position=position)

@@ -20,6 +20,7 @@ from exactlog.core.group.share.dead_letter_format import decode_dead_letter
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.processing.job import ProcessorJob
+from exactlog.eos.processing.processor_format import Progress
 from exactlog.eos.processing.records import Record, headers_of, partition_of
 
 _CLOCK_SKEW_MS_MAX: Final = 60_000
@@ -31,15 +32,31 @@ class DeadLetterIndex:
     Add the retry topics in the order of their steps, then the letters, and the records of each partition in order.
 
     `intact_from` has the letters' partitions that have lost records, each with the offset from which it has all.
+
+    Attributes:
+        mixed_partition: one whose records the backup has from an earlier pass, if the two passes can differ in them.
     """
 
     def __init__(
-        self, job: ProcessorJob, ranges: Mapping[PartitionKey, range], intact_from: Mapping[PartitionKey, int]
+        self,
+        job: ProcessorJob,
+        ranges: Mapping[PartitionKey, range],
+        intact_from: Mapping[PartitionKey, int],
+        stored: Mapping[PartitionKey, Progress],
     ) -> None:
         self._group = job.options.group
         self._delays = job.options.delays
         self._has_retry_topics = bool(job.retry_topics)
         self._ranges = ranges
+        self._passes = job.passes
+        self._stored = stored
+        self._repeated = {  # the offsets that the group has handled again since the backup
+            each: offsets
+            for each, row in stored.items()
+            if (current := job.passes.current[each].current_pass) and current.id != row.current_pass.id
+            if (offsets := range(current.start, row.position.offset)) and not self._delays.step_of(each[0])
+        }
+        self.mixed_partition = min(self._repeated, default=None) if self._delays.topics_ms else None
         self._intact_from = intact_from
         self._last_steps: dict[tuple[PartitionKey, int, int], float] = {}  # by the original
         self._retry_times_ms: list[tuple[int, int]] = []  # when an original was due, and when its retry was
@@ -50,8 +67,10 @@ class DeadLetterIndex:
         delays = self._delays
         if (original := delays.original(message)) is not message:
             group, source, offset = self._group, partition_of(original), original.offset()
+            is_replaced = self._passes.is_replaced(message, headers_of(message) or ())
         elif letter := decode_dead_letter(NewRecord(None, None, tuple(headers_of(message) or ()))):
             group, source, offset = letter.group_id, letter.source, letter.offset
+            is_replaced = group == self._group and self._passes.replaces(letter.sources)
         else:
             return
         partition = partition_of(message)
@@ -63,6 +82,11 @@ class DeadLetterIndex:
         step = self._step_of(message.topic())
         if is_intact and (step == 1 or not self._has_retry_topics):
             self._first_offsets.setdefault((partition, source), offset)
+        is_finished = partition in self._stored and message.offset() < self._stored[partition].position.offset
+        if offset in self._repeated.get(source, ()) and not is_finished:
+            self.mixed_partition = source
+        if is_replaced:
+            return
         key = source, offset, _content_hash(message)
         is_refilled_retry = original is not message and message.offset() in self._ranges.get(partition, ())
         if is_refilled_retry:  # its original can be older than the backup

@@ -8,12 +8,14 @@ The invariant is the usual one: the database has the rows of exactly the records
 the position together with its rows, so a refill needs no state of its own. After a kill, the next run finds a smaller
 gap. If several workers refill at the same time, the comparison of positions in `sql/progress.py` lets one continue.
 
-The result is right only if the refill handles the same records as the first run. Four things would break that:
+The result is right only if the refill handles the same records as the first run. Five things would break that:
 
 - A record became a dead letter or a retry, and left no rows. If it succeeded now, its copy would write them again.
 - Retention or compaction has removed records, or the topic was recreated. The consumer may silently read whatever is
   there now, so the log is checked at the start, and again between each poll and its batch.
 - The group's topics have changed since the backup. The log has no history of those, so the refill can only warn.
+- The backup is from an earlier pass, whose copies the group now skips. The database may still need them, or may
+  already have the rows of the new pass's copies.
 - The refill passes the group's offset. The output of such a record was never sent, and would now be discarded.
 """
 
@@ -26,6 +28,7 @@ from typing import TYPE_CHECKING, Final
 
 from confluent_kafka import KafkaException
 
+from exactlog.core.group.pass_format import FIRST_FORMAT_PASS, GroupOffset
 from exactlog.core.log.positions import PartitionHistory, ReadPosition, check_continuity
 from exactlog.core.model.errors import DataLossError, LogChangedError
 from exactlog.eos.consumer_state import PartitionKey
@@ -34,7 +37,7 @@ from exactlog.eos.processing.positions import database_check
 from exactlog.eos.processing.positions.histories import HistoryFetcher
 from exactlog.eos.processing.positions.row_gaps import RowGap, gaps_between, group_offsets, is_input
 from exactlog.eos.processing.positions.starts import report_loss
-from exactlog.eos.processing.processor_format import GroupOffset, Progress
+from exactlog.eos.processing.processor_format import Progress
 from exactlog.eos.processing.refill.batches import ACCEPT_LOSS, RefillDispatcher
 from exactlog.eos.processing.refill.held_input import held_spans
 from exactlog.eos.processing.refill.letters import DeadLetterIndex
@@ -94,6 +97,7 @@ class DatabaseRefill:
         gaps = {each: gap for each, gap in gaps_between(stored, groups).items() if is_input(job, each[0])}
         if not gaps:
             return False
+        job.passes.current = dict(groups)
         self._warn_of_changed_topics(gaps, {topic for topic, _ in known}, {topic for topic, _ in groups})
         self._show_in_status(None)
         check = partial(self._warn_of_other_database, cluster_id, groups)
@@ -167,12 +171,13 @@ class DatabaseRefill:
         starts = {each: self._start_of(each, gap, histories[each]) for each, gap in gaps.items()}
         ranges = {each: range(starts[each].offset, gap.end.offset) for each, gap in gaps.items()}
         letters = self._read_letters(ranges, stored)
+        self._check_pass(letters)
         letters.add_held(held_spans(job, self._admin, ranges))
         # A backup can hold output that was unsent at its time. The group has committed that since, so it is dropped.
         # `sent` keeps its value. If another worker is already refilling, this save then leaves its rows as they are.
         # Otherwise that worker would find its positions changed, and the two would keep interrupting each other.
         sent = {each: min(stored[each].sent, start.offset) if each in stored else 0 for each, start in starts.items()}
-        self._progress.save({each: Progress(start, sent[each], []) for each, start in starts.items()})
+        self._progress.save({each: self._row(each, start, sent[each]) for each, start in starts.items()})
         _logger.info(
             "Group %s refills %s with %d offsets.",
             job.options.group,
@@ -192,9 +197,22 @@ class DatabaseRefill:
                     checked_at = monotonic()
                 # A gap can end with markers or aborted records, and no batch moves the position past those.
                 if ends := {each: gaps[each].end for each in reader.take_finished()}:
-                    self._progress.save({each: Progress(end, end.offset, []) for each, end in ends.items()})
+                    self._progress.save({each: self._row(each, end, end.offset) for each, end in ends.items()})
             if not reader.unfinished:
                 _logger.info("Group %s has refilled %s.", job.options.group, self._progress.label)
+
+    def _row(self, partition: PartitionKey, position: ReadPosition, sent: int) -> Progress:
+        """Return progress in the group's own pass, because a refill makes no copies."""
+        return Progress(position, sent, [], "", self._job.passes.current[partition].current_pass or FIRST_FORMAT_PASS)
+
+    def _check_pass(self, letters: DeadLetterIndex) -> None:
+        if (partition := letters.mixed_partition) is not None:
+            report_loss(
+                self._job,
+                partition,
+                "the backup is from before a rewind or a rebuild, and its records have retries, letters or timeouts",
+                f"Restore a newer backup, or rebuild again. To risk missing or doubled rows for those, {ACCEPT_LOSS}.",
+            )
 
     def _start_of(self, partition: PartitionKey, gap: RowGap, history: PartitionHistory) -> ReadPosition:
         """Return the position from which to refill. An accepted loss moves it, at most to the end of the gap."""
@@ -249,7 +267,7 @@ class DatabaseRefill:
         """Read up to the high watermarks, which follow every letter that was committed with the group's offsets."""
         job = self._job
         if not any(ranges.values()) or not (topics := [*job.retry_topics, *self._letter_topics(ranges)]):
-            return DeadLetterIndex(job, ranges, {})
+            return DeadLetterIndex(job, ranges, {}, stored)
         histories = self._fetch(
             [(topic, each.id) for topic in topics for each in self._admin.describe(topic).partitions]
         )
@@ -258,7 +276,7 @@ class DatabaseRefill:
             for each, at in histories.items()
             if (start := self._intact_from(each, at)) > self._needed_from(each, at, stored.get(each))
         }
-        letters = DeadLetterIndex(job, ranges, trimmed)
+        letters = DeadLetterIndex(job, ranges, trimmed, stored)
         for topic in topics:
             whole = {
                 each: range(max(at.start_offset, self._first_position(each, at).offset), at.end_offset)

@@ -29,7 +29,6 @@ from exactlog.core.journal.errors import Retriable
 from exactlog.core.log.positions import ReadPosition
 from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.processing.batch import Handled, last_records
-from exactlog.eos.processing.earlier_letters import EarlierLetters
 from exactlog.eos.processing.group.clients import POLL_S
 from exactlog.eos.processing.job import ProcessorJob
 from exactlog.eos.processing.processor_format import (
@@ -39,8 +38,6 @@ from exactlog.eos.processing.processor_format import (
     decode_first_positions,
     decode_letter_topic,
     decode_progress,
-    encode_earlier_letters,
-    encode_first_positions,
     encode_letter_topic,
     encode_progress,
 )
@@ -69,8 +66,7 @@ class SqlProgress:
 
     Attributes:
         letter_topic: the stored dead-letter topic as of the last `read_all`, if the database has one.
-        first_positions: where the group's own retries and letters begin, as of the last `read_all`. Earlier ones are
-            from before it started again.
+        first_positions: where the retries and letters of a rebuild of 2.1.0 begin, as of the last `read_all`.
     """
 
     def __init__(self, database: Database, job: ProcessorJob, enter: Callable[[Callable[[], Any]], Any]) -> None:
@@ -87,7 +83,6 @@ class SqlProgress:
         self._rows: dict[PartitionKey, str | None] = {}
         self._progress: dict[PartitionKey, Progress] = {}
         self._outdated: set[PartitionKey] = set()  # their rows predate the group's last commit
-        self._earlier_letters_row: str | None = None
         self._clean_at = 0.0
         self._is_cleaning_urgent = False
         self._has_warned = False
@@ -153,6 +148,8 @@ class SqlProgress:
                     self._table.create()
             with self._database.transaction(self._name):
                 self._check_table()
+                if (letters := self._table.get(_EARLIER_LETTERS_KEY)) is not None:
+                    self._job.passes.earlier_letters = decode_earlier_letters(letters)
                 return {each: self._table.get(_key(each)) for each in partitions}
 
         rows = self.run(read)
@@ -174,9 +171,6 @@ class SqlProgress:
         self.letter_topic = decode_letter_topic(entries[_LETTERS_KEY]) if _LETTERS_KEY in entries else None
         first = entries.get(_FIRST_POSITIONS_KEY)
         self.first_positions = {} if first is None else decode_first_positions(first)
-        if (letters := entries.get(_EARLIER_LETTERS_KEY)) != self._earlier_letters_row:  # it can be long
-            self._job.earlier_letters = {} if letters is None else decode_earlier_letters(letters)
-            self._earlier_letters_row = letters
         rows = [(key.partition("/"), row) for key, row in entries.items()]
         return {(topic, int(index)): decode_progress(row) for (topic, _, index), row in rows if index}
 
@@ -226,19 +220,6 @@ class SqlProgress:
             self.run(write)
             self.letter_topic = topic
 
-    def save_start(self, positions: Mapping[PartitionKey, ReadPosition], letters: EarlierLetters) -> bool:
-        """Store `first_positions` and the earlier letters. Return False instead if the group has a position."""
-
-        def write() -> bool:
-            with self._database.transaction(self._name):
-                if is_new := not any("/" in key for key in self._table.entries()):
-                    self._table.put(_FIRST_POSITIONS_KEY, encode_first_positions(positions))
-                    self._table.put(_EARLIER_LETTERS_KEY, encode_earlier_letters(letters))
-                return is_new
-
-        self.load([])  # creates the table
-        return self.run(write)
-
     def move(self, positions: Mapping[PartitionKey, ReadPosition]) -> None:
         """Store positions that were reached without a record."""
         self.save({each: self._progress[each]._replace(position=position) for each, position in positions.items()})
@@ -256,7 +237,7 @@ class SqlProgress:
 
     def unsent(self, partition: PartitionKey) -> list[Handled]:
         """Return the stored output as a batch that ends at the stored position. It needs no input from the log."""
-        position, _, unsent, _ = self._progress[partition]
+        position, _, unsent, *_ = self._progress[partition]
         if not unsent:
             return []
         outputs = dict(unsent)
@@ -268,7 +249,7 @@ class SqlProgress:
         for partition, committed in positions.items():
             old = self._progress[partition]
             unsent = [each for each in old.unsent if each[0] >= committed.offset]
-            self._progress[partition] = Progress(old.position, committed.offset, unsent)
+            self._progress[partition] = old._replace(sent=committed.offset, unsent=unsent, replaces="")
             self._outdated.add(partition)
             # `replaces` names an old offset of the group that the next start must tolerate, in case this commit never
             # happened. It has happened now. If the row kept the field and an operator reset the group to that very
