@@ -9,7 +9,7 @@ import sys
 from tests.simulation import virtual_time
 from tests.simulation.spark.plan import FAULTS, JOBS
 
-_OWN_SEARCHES = ("processor", "order", "proxy", "exports", "spark", "outbox")
+_OWN_SEARCHES = ("processor", "order", "replays", "proxy", "exports", "spark", "outbox")
 """These cannot run on virtual time, so each has its own `search` module."""
 
 
@@ -26,7 +26,7 @@ def parse_options():
     parser.add_argument("--real-time", action="store_true", help="use real clocks and threads; a replay can differ")
     parser.add_argument("--store", metavar="URL", help="a disposable event journal store; implies --real-time")
     parser.add_argument(
-        "--jobs", type=int, default=8, help="seeds at a time, for processor, order and proxy (default: 8)"
+        "--jobs", type=int, default=8, help="seeds at a time, for processor, order, replays and proxy (default: 8)"
     )
     parser.add_argument("--kafka", action="store_true", help="run the order workload on Apache Kafka")
     parser.add_argument("--postgresql", action="store_true", help="run the outbox on PostgreSQL instead of SQLite")

@@ -35,6 +35,18 @@ def reset(broker, topic, target):
     with_client(broker.bootstrap_servers, lambda client: reset_offsets(client, "billing", targets, is_applied=True))
 
 
+def report_redrive(broker):
+    """Redrive, and return the numbers of resent and of expired letters, and the report's lines."""
+
+    async def run(client):
+        redrive = Redrive(client, await plan_redrive(client, "billing", "failed"), lines.append)
+        await redrive.apply()
+        return redrive.counts.resent, redrive.counts.expired, lines
+
+    lines = []
+    return with_client(broker.bootstrap_servers, run)
+
+
 def run_all_steps(billing, **options):
     for seconds in (0, 600, 600):
         billing.run(after_s=seconds, **options)
@@ -128,8 +140,6 @@ def test_refill_from_the_middle_of_a_rebuild_ignores_old_retries_and_letters(
     billing.run(refill=True)
 
     assert rebuilt.calls == [5, 6, 8, 9, 7]
-    with_client(broker.bootstrap_servers, redrive)
-    billing.run()
     assert rebuilt.rows() == TEN
 
 
@@ -153,7 +163,7 @@ def test_rebuild_writes_a_redriven_record_once(broker, books, rebuilt, *, is_red
 
     run()
     assert rebuilt.rows() == TEN[:5]
-    with_client(broker.bootstrap_servers, redrive)
+    assert report_redrive(broker)[0] == 0
     run()
 
     assert rebuilt.rows() == TEN[:5]
@@ -307,17 +317,13 @@ def test_retry_waits_until_the_owner_of_its_source_has_stored_the_new_pass(broke
 
 
 def test_redrive_reports_a_letter_that_a_later_pass_has_replaced(broker):
-    async def report(client):
-        run = Redrive(client, await plan_redrive(client, "billing", "failed"), lines.append)
-        await run.apply()
-        return run.counts.resent, run.counts.expired
-
-    lines = []
     processor(broker, fail_at_two, retries=0, **LETTERS).run(follow=False)
     rewind(broker)
     processor(broker, fail_at_two, retries=0, **LETTERS).run(follow=False)
 
-    assert with_client(broker.bootstrap_servers, report) == (1, 1)
+    resent, expired, lines = report_redrive(broker)
+
+    assert (resent, expired) == (1, 1)
     assert ["a later pass" in line for line in lines] == [True]
 
 

@@ -187,8 +187,13 @@ class Run:
         return error
 
     def _check_order(self, key, at_ms):
-        """No older record may wait in this worker's partitions, or under the same number with a range assignor."""
+        """No older record may wait in this worker's partitions, or under the same number with a range assignor.
+
+        With a database, one worker has them all. A record that waits for its retry may be overtaken by a minute.
+        """
         for other, queue in self._unhandled.items():
-            is_related = other in owned.keys or (other[1] == key[1] and self.protocol != "cooperative")
-            if queue and queue[0] < at_ms and (other == key or (is_related and other not in self._held)):
+            is_own = other in owned.keys or self._has_database
+            is_related = is_own or (other[1] == key[1] and self.protocol != "cooperative")
+            may_pass = other in self._held and (not is_own or at_ms <= queue[0] + 60_000)
+            if queue and queue[0] < at_ms and (other == key or (is_related and not may_pass)):
                 self.failures.append(f"{key} at {at_ms} has overtaken {other} at {queue[0]}")

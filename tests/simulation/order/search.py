@@ -25,8 +25,14 @@ _STALL_S = 60
 
 
 def search(options):
-    """Run the seeds that the command line asks for, and return whether all have passed."""
     isolate(os.environ)
+    server = ApacheKafka(properties=_KAFKA) if options.kafka else Broker(config=_QUICK_GROUPS)
+    with server as broker, observed() as silences:
+        return search_in_threads(options, lambda seed: run_seed(seed, broker.bootstrap_servers, silences))
+
+
+def search_in_threads(options, run_one):
+    """Run the seeds that the command line asks for, and return whether all have passed."""
     seeds, lock, counts, failed = iter(chosen_seeds(options)), threading.Lock(), Counter(), []
 
     def next_seed():
@@ -35,20 +41,19 @@ def search(options):
 
     def work(_):
         for seed in iter(next_seed, None):
-            run = run_seed(seed, broker.bootstrap_servers, silences)
+            run = run_one(seed)
             with lock:
                 counts.update(run.counts + Counter(["seeds", f"{run.protocol} seeds"]))
             if run.failures:
                 failed.append(seed)
                 print(f"seed {seed} ({run.protocol}) FAILED: {run.failures[0]}", flush=True)
 
-    server = ApacheKafka(properties=_KAFKA) if options.kafka else Broker(config=_QUICK_GROUPS)
-    with server as broker, observed() as silences, ThreadPoolExecutor(options.jobs) as threads:
+    with ThreadPoolExecutor(options.jobs) as threads:
         list(threads.map(work, range(options.jobs)))
     print(", ".join(f"{count} {name}" for name, count in counts.most_common()))
     print(f"{counts['seeds']} seeds from {options.seed}, in {time.process_time():.0f} processor-seconds")
     for seed in failed:
-        print(f"FAILED: make simulate ARGS='order{' --kafka' * options.kafka} --seed {seed}'")
+        print(f"FAILED: make simulate ARGS='{options.workload}{' --kafka' * options.kafka} --seed {seed}'")
     return not failed
 
 

@@ -95,7 +95,8 @@ class Faults:
 
         inject = self._random.choice([self._broker.faults.drop, partial(self._broker.faults.delay, delay_ms=0)])
         for name in self._workers.names:
-            inject(api, client_id=name, when=partial(strike, name), times=1)
+            for client_id in self._plan.client_ids(name):
+                inject(api, client_id=client_id, when=partial(strike, name), times=1)
 
     # --- releases ---
 

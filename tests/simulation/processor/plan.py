@@ -3,6 +3,8 @@
 from dataclasses import dataclass, replace
 from random import Random
 
+from exactlog.eos.processing.job import mark_of
+
 GROUP = "billing"
 INVOICES = "invoices"
 LETTERS = "failed"
@@ -89,6 +91,11 @@ class Plan:
         """Return the plan of a worker with this protocol."""
         # With the consumer protocol, a named processor takes a transaction timeout for a successor, and stops.
         return replace(self, protocol=protocol, is_named=self.is_named and protocol != "consumer")
+
+    def client_ids(self, name):
+        """Return the ids that a worker's clients can have in any release."""
+        releases = (replace(self, reads_returns=each).subscription for each in (False, True))
+        return [name, *(name + mark_of(topics) for topics in releases)]
 
     def client_settings(self, servers, name):
         """Return confluent-kafka's settings for a worker's producer, and those for its consumer."""

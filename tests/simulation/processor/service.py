@@ -55,7 +55,10 @@ class Service:
         return group.state == "Stable" and self._are_workers(group.members)
 
     def _are_workers(self, members):
-        return sorted(member.client_id for member in members) == sorted(self.workers.running)
+        """A member with a mark in its client id may be the only one, because the others then stand by."""
+        names = sorted(member.client_id.partition("-merges-")[0] for member in members)
+        has_standbys = len(members) == 1 and names != [members[0].client_id] and names[0] in self.workers.running
+        return has_standbys or names == sorted(self.workers.running)
 
     def checked_snapshot(self):
         """Return the database's tables, or None without a database."""

@@ -17,6 +17,10 @@ from exactlog.eos.runtime.status import WaitReasons
 _PAUSE_STEP_S: Final = 0.1
 
 
+def mark_of(topics: Iterable[str]) -> str:
+    return f"-merges-{zlib.crc32(' '.join(sorted(set(topics))).encode()):08x}"
+
+
 class ProcessorJob:
     """The state of a processor's run, with the options that it runs under.
 
@@ -61,9 +65,8 @@ class ProcessorJob:
     @property
     def standby_mark(self) -> str:
         """The end of the consumer's client id if the worker may have to stand by, or else empty."""
-        if self.options.database is None or not (self.is_merged or self.has_pattern):
-            return ""
-        return f"-merges-{zlib.crc32(' '.join(sorted(set(self.options.topics))).encode()):08x}"
+        may_stand_by = self.options.database is not None and (self.is_merged or self.has_pattern)
+        return mark_of(self.options.topics) if may_stand_by else ""
 
     def note_topics(self, names: Iterable[str]) -> None:
         """Add the selected ones to `undelayed_topics`."""
