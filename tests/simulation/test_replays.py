@@ -32,7 +32,7 @@ def skip_first_record(assignment, key, start_offset, *others, begin=Assignment.b
     ],
     ids=["skip", "copy", "stall"],
 )
-def test_search_finds_a_planted_fault(monkeypatch, owner, method, planted, stall_s, finding):
+def test_search_finds_a_planted_fault(monkeypatch, owner, method, planted, *, stall_s, finding):
     monkeypatch.setattr(owner, method, planted)
     with Broker(config=BROKER_CONFIG) as broker, failing_starts() as runs:
         seeds = (run_seed(seed, broker, runs, stall_s=stall_s) for seed in range(6))
