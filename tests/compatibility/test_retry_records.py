@@ -3,13 +3,15 @@
 import json
 from pathlib import Path
 
+from exactlog.core.group.pass_format import FIRST_FORMAT_PASS
 from exactlog.core.group.retry_format import RetrySource, encode_retry_headers
 from exactlog.eos import Processor
+from exactlog.eos.processing.positions.starts import StartResolver
 
 STORED = json.loads(Path(__file__).with_name("retry_records_1.json").read_text())
 
 
-def test_stored_retries_are_handled_as_their_originals(exactlog_own_broker):
+def test_stored_retries_are_handled_as_their_originals(exactlog_own_broker, monkeypatch):
     broker = exactlog_own_broker
     topics, seen = ["charges", "charges.eu"], []
     for topic in topics:
@@ -19,7 +21,9 @@ def test_stored_retries_are_handled_as_their_originals(exactlog_own_broker):
         seen.append((each.topic(), each.partition(), each.offset(), each.timestamp(), each.value(), each.headers()))
 
     pay = Processor(broker.bootstrap_servers, group="pay", topics=topics, handle=note)
-    pay.run(follow=False)  # a group without offsets would skip the retries
+    with monkeypatch.context() as earlier_release:  # a group without that release's offsets would skip the retries
+        earlier_release.setattr(StartResolver, "_pass_of", lambda *_: FIRST_FORMAT_PASS)
+        pay.run(follow=False)
     for key, value, headers in STORED:
         broker.produce("pay.exactlog-retry-1", value, key=key, headers=dict(headers))
 
