@@ -191,6 +191,17 @@ def test_forgotten_archive_counts_as_trimmed(archived, archive, tmp_path, capsys
     assert history(archived, archives=None) == numbers(9, 12)
 
 
+def test_forgetting_a_deleted_archive_keeps_the_one_that_was_begun_in_its_place(archived, archive, tmp_path):
+    shutil.rmtree(tmp_path / "first")
+    archive(9)
+    with pytest.raises(NotFoundError):
+        history(archived)
+
+    assert command(archived, "topic", "archives", "usage", "--forget", tmp_path / "first") == 0
+
+    assert history(archived) == numbers(7, 12)
+
+
 def test_unreadable_archive_is_no_loss_that_can_be_accepted(archived, tmp_path, monkeypatch):
     def deny(*_):
         raise BackupUnavailableError("Permission denied")

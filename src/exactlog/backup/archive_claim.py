@@ -22,6 +22,7 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from exactlog.backup.errors import BackupConflictError
+from exactlog.client.groups import CommittedOffset
 from exactlog.client.ports import Client
 from exactlog.client.transactions import TRANSACTION_TIMEOUT_MS_DEFAULT, ProducerFencedError
 from exactlog.core.backup.backup_format import ArchivePlan
@@ -33,7 +34,6 @@ from exactlog.core.backup.known_archives_format import (
     encode_known,
     known_archives,
 )
-from exactlog.core.group.requests import CommittedOffset
 from exactlog.core.model.backoff import Backoff
 from exactlog.core.model.ids import Offset, TopicPartition
 
@@ -112,8 +112,15 @@ class TopicArchives:
                 known[:] = [each for each in known if each.location_id or each.end_offset - 1 not in new.offsets]
 
     def forget(self, url: str) -> None:
-        self.known = {name: [each for each in known if each.url != url] for name, known in self.known.items()}
-        self.claims = {name: claim for name, claim in self.claims.items() if claim[2] != url}
+        """Remove a location. If a new archive was begun in its place, that one stays until the next call."""
+        there = [each for known in self.known.values() for each in known if each.url == url and each.location_id]
+        kept = None
+        if len({each.location_id for each in there}) > 1:
+            kept = max(there, key=lambda each: each.end_offset).location_id
+        else:
+            self.claims = {name: claim for name, claim in self.claims.items() if claim[2] != url}
+        for known in self.known.values():
+            known[:] = [each for each in known if each.url != url or each.location_id == kept]
 
     def changes(self) -> list[tuple[int, TopicPartition, _Commit]]:
         """List the offsets to commit, each with its group's number. Empty metadata deletes an entry."""

@@ -92,7 +92,7 @@ def _verify_parts(archive: ArchiveLocation, parts: Sequence[ArchivePart], progre
         reader, manifest = archive.open(part)
         records += verify_archive(reader.store, manifest, progress)
         size_bytes += manifest.size_bytes
-    summary = replace(CutSummary.of(manifest), cut=len(parts), size_bytes=size_bytes)
+    summary = replace(CutSummary.of(archive.open(parts[-1])[1]), cut=len(parts), size_bytes=size_bytes)
     return VerifiedBackup(restored=summary, records=records, cuts_checked=len(parts))
 
 

@@ -10,19 +10,27 @@ entry never names offsets that a restored log has given to other records. See do
 
 from collections.abc import Callable
 from itertools import count
-from typing import Final
+from typing import Final, Protocol
 
 import msgspec
 from msgspec import Struct
 
 from exactlog.core.backup.backup_format import RangeTimes
 from exactlog.core.group.limits import ARCHIVE_PREFIX
-from exactlog.core.group.requests import CommittedOffset
 from exactlog.core.model.errors import DecodeError
 from exactlog.type_preparation import prepared
 
 CLAIM_MARK: Final = "2:"
 """Starts the metadata of a claim, unless 2.1.0 has written it. That release recorded nothing but claims."""
+
+
+class Committed(Protocol):
+    """A group's offset, as a client or a coordinator has it."""
+
+    @property
+    def offset(self) -> int: ...
+    @property
+    def metadata(self) -> str: ...
 
 
 class KnownArchive(Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -49,13 +57,13 @@ def archive_group(topic_id: object, number: int = 0) -> str:
     return f"{ARCHIVE_PREFIX}{topic_id}-{number}" if number else f"{ARCHIVE_PREFIX}{topic_id}"
 
 
-def claimant(claim: CommittedOffset) -> tuple[str, str]:
+def claimant(claim: Committed) -> tuple[str, str]:
     """Return the writer and the location that a claim names."""
     writer, _, url = claim.metadata.removeprefix(CLAIM_MARK).partition(" ")
     return writer, url
 
 
-def known_archives(committed: Callable[[int], CommittedOffset | None]) -> list[KnownArchive]:
+def known_archives(committed: Callable[[int], Committed | None]) -> list[KnownArchive]:
     """Decode a partition's archives, given its offset in the group of each number. Raises `DecodeError`."""
     known = []
     for number in count(1):

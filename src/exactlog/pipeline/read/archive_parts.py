@@ -69,7 +69,8 @@ class ArchiveParts:
         Raises:
             NotFoundError: a location that is needed has moved, or is not registered.
         """
-        parts, rest = [], []
+        parts: list[Span] = []
+        rest = []
         for archive in known:
             if not (own := _shared(archive.offsets, offsets)):
                 continue

@@ -212,6 +212,8 @@ class WithArchives(_Log):
                     start = end if offset == LATEST else offset
                 case Times(ms=ms):
                     since_ms = max(since_ms or 0, ms if isinstance(ms, int) else ms.get(name, 0))
+                case _:
+                    pass
             if (
                 isinstance(ending := options.ending_offsets, Offsets)
                 and ending.by_partition.get(name, LATEST) != LATEST
