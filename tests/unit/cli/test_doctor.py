@@ -13,6 +13,7 @@ from exactlog.cli.diagnostics import machine_checks
 from exactlog.cli.diagnostics.broker_checks import check_address, check_cluster
 from exactlog.cli.diagnostics.findings import Verdict
 from exactlog.cli.diagnostics.machine_checks import (
+    check_cached_reads,
     check_clock,
     check_disk,
     check_filesystem,
@@ -76,6 +77,7 @@ def test_healthy_machine_and_broker_give_one_row_per_check(run, tmp_path):
     assert ran.code == 0
     assert {row["verdict"] for row in found.values()} <= {"ok", "warn"}
     assert {"python", "data directory", "free space", "filesystem", "fsync", "clock", "open files"} <= found.keys()
+    assert "cached reads" in found
     assert "exactlog.append 2" in found["protocol"]["message"]
     assert "APIs" in found["protocol"]["message"]
     assert found["cluster"]["message"].startswith("cluster ")
@@ -172,6 +174,27 @@ def test_filesystem_without_durability_guarantees_gives_a_warning(monkeypatch, t
     monkeypatch.setattr(machine_checks, "filesystem_of", lambda place: kind)
 
     assert check_filesystem(tmp_path).verdict is verdict
+
+
+@pytest.mark.parametrize(
+    ("platform", "error", "verdict"),
+    [
+        ("linux", BlockingIOError(), "ok"),
+        ("linux", OSError("not supported"), "warn"),
+        ("linux", NotImplementedError("no call"), "warn"),
+        ("darwin", NotImplementedError("no call"), "ok"),
+    ],
+)
+def test_unavailable_cached_reads_are_reported(monkeypatch, tmp_path, platform, error, verdict):
+    def fail(*_):
+        raise error
+
+    monkeypatch.setattr(machine_checks, "read_without_waiting", fail)
+    monkeypatch.setattr("sys.platform", platform)
+    finding = check_cached_reads(tmp_path)
+
+    assert finding.verdict.value == verdict
+    assert ("cannot" in finding.message) is not isinstance(error, BlockingIOError)
 
 
 def test_filesystem_type_comes_from_the_innermost_mount(tmp_path):

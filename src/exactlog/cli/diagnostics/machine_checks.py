@@ -28,6 +28,7 @@ from exactlog.node.listeners import uses_tls
 from exactlog.storage.engines.commit_times_file import read_commit_times
 from exactlog.storage.fs.descriptor_limit import descriptor_limits
 from exactlog.storage.fs.filesystem import OsFilesystem
+from exactlog.storage.fs.nowait import read_without_waiting
 from exactlog.storage.fs.sync import sync_descriptor
 
 PYTHON_MIN: Final = (3, 14)
@@ -146,6 +147,7 @@ def check_disk(data_directory: Path) -> Iterator[Finding]:
     yield check_space(existing)
     yield check_filesystem(existing)
     yield check_sync(existing, sync_ms)
+    yield check_cached_reads(existing)
 
 
 def check_space(existing: Path) -> Finding:
@@ -188,6 +190,24 @@ def check_sync(existing: Path, sync_ms: float) -> Finding:
         why="in flush mode commit, every acknowledgement waits for at least one sync",
         hint="Use a faster disk, or --flush-mode interval, which may lose the last second in a power cut.",
     )
+
+
+def check_cached_reads(existing: Path) -> Finding:
+    """Check that the broker can tell which records are in the page cache. Only Linux can, so only Linux warns."""
+    with tempfile.TemporaryFile(dir=existing, buffering=0) as file:
+        file.write(b"x")
+        try:
+            read_without_waiting(file.fileno(), memoryview(bytearray(1)), 0)
+        except BlockingIOError:
+            pass  # reporting a miss is what the broker needs
+        except (OSError, NotImplementedError) as error:
+            message = f"a read in {existing} cannot be limited to the page cache: {error}"
+            why = "the broker reads each large fetch twice, which slows consumers"
+            if sys.platform != "linux":
+                return ok("cached reads", f"{message}. So {why}")
+            hint = "Use ext4, XFS or Btrfs, on Linux 4.14 and glibc 2.26 or later."
+            return warn("cached reads", message, why=why, hint=hint)
+    return ok("cached reads", "the broker reads cached records once, without a thread")
 
 
 def check_clock(data_directory: Path, *, now_s: float) -> Finding:
