@@ -219,6 +219,14 @@ def test_clients_that_stall_are_disconnected(http, monkeypatch):
         assert connection.recv(12) == b"HTTP/1.1 408"
 
 
+def test_body_that_stalls_after_a_complete_request_on_its_connection_times_out(http, monkeypatch):
+    monkeypatch.setattr(exchange, "RECEIVE_TIMEOUT_S", 0.05)
+    complete = b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n"
+    stalled = b"POST /api/v1/topics HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\n\r\n{"
+    with connect(http, complete + stalled) as connection, connection.makefile("rb") as responses:
+        assert b"HTTP/1.1 408" in responses.read()
+
+
 @pytest.mark.parametrize(
     ("module", "limit"),
     [(reads, "STREAMS_MAX"), (application, "REQUESTS_IN_FLIGHT_MAX")],

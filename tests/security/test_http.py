@@ -22,6 +22,7 @@ from tests.registry.support import SCHEMA_PAGES
 from tests.security.permissions import CLUSTER, GROUP, HIDDEN, ID, TOPIC
 from tests.security.support import PASSWORD, QUICK, USERS, SecureClient, acl, connected
 from tests.support.job_queues import JobQueue
+from tests.support.long_turn import long_turn
 from tests.support.raw_client import batch_of
 from tests.support.raw_consumers import join
 from tests.support.raw_groups import commit
@@ -237,6 +238,21 @@ def test_password_is_hashed_once(broker, user_with, monkeypatch):
 
     assert [http.get("cluster").status for _ in range(3)] == [200] * 3
     assert len(calls) == 1
+
+
+@pytest.mark.parametrize("denied", [0, 1], ids=["first request", "second request"])
+def test_user_who_is_denied_while_appends_wait_for_their_batch_fails_alone(broker, admin, user_with, denied):
+    topic, users, replies = admin.create_topic(), [user_with(*WRITE), user_with(*WRITE)], []
+
+    with ThreadPoolExecutor() as pool, long_turn(2) as arrived:
+        for user in users:
+            replies.append(pool.submit(Https(broker, user).post, f"topics/{topic.name}/records", RECORDS))
+            wait_until(lambda: len(arrived) == len(replies))
+        admin.add_acls(acl(users[denied], "WRITE", TOPIC, deny=True))
+
+    assert replies.pop(denied).result().status == 403
+    assert replies[0].result().json["records"][0]["offset"] == 0
+    assert admin.list_offset(topic, -1).offset == 1
 
 
 def test_denied_reset_in_a_transaction_has_the_kafka_error_and_the_outcome(broker, admin, user_with):

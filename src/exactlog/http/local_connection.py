@@ -22,6 +22,7 @@ from exactlog.core.protocol.headers import (
 )
 from exactlog.core.protocol.messages.api_versions import ApiVersionsRequest, ApiVersionsResponse
 from exactlog.http.limits import BROKER_TIMEOUT_MS
+from exactlog.http.shared_batches import SharedBatches
 from exactlog.network.connection import Peer
 
 Response = TypeVar("Response", bound=Message)
@@ -35,6 +36,7 @@ class LocalBroker(LocalRequests):
 
     def __init__(self, dispatcher: Dispatcher) -> None:
         super().__init__(dispatcher)
+        self.shared_batches = SharedBatches()
         self._versions: BrokerVersions | None = None
 
     async def versions(self, peer: Peer) -> BrokerVersions:
