@@ -124,6 +124,18 @@ async def test_full_fetch_is_followed_without_lingering(journals, log_url, store
     assert await stored(store, topic, "a") == (4, [1, 2, 3, 4])
 
 
+async def test_backlog_is_applied_in_polls_as_large_as_those_of_a_gap(log_url, topic, monkeypatch):
+    sizes, apply, store = [], ActionApplier.apply, MemoryJournalStore()
+    monkeypatch.setattr(ActionApplier, "apply", lambda self, some: sizes.append(len(some)) or apply(self, some))
+    async with connect(log_url) as client:
+        await client.produce(topic, [NewRecord(b"", b"not an action")] * 6_000, partition=0)
+
+    async with replicating(log_url, store, topic):
+        await pointer_at(store, topic, 5_999)
+
+    assert sizes == [partition_replicator.GAP_RECORDS_MAX, 1_000]
+
+
 def append_record(offset, key_id, value=None, *, last_seq_nr=0):
     action = new_append([NewEvent(TextPayload("1"))], last_seq_nr=last_seq_nr)
     record = encode_action(JournalKey("orders", key_id), action, timestamp_ms=1)
