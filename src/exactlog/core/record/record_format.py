@@ -19,7 +19,7 @@
 As in Kafka, any negative length is read as null, and invalid UTF-8 in a header name is read as U+FFFD.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -52,6 +52,17 @@ class Record(msgspec.Struct, frozen=True, gc=False):
     headers: tuple[tuple[str, bytes | None], ...] = ()
 
 
+type BatchDecoder[T] = Callable[[RecordCursor, int, int, int | None], Iterable[T]]
+"""Decodes a batch from a cursor, the base offset, the base timestamp, and the append time if the batch has one."""
+
+
+def as_records(
+    cursor: RecordCursor, base_offset: int, base_timestamp: int, append_time_ms: int | None
+) -> Iterator[Record]:
+    """Yield a `Record` for each record. This is the usual `BatchDecoder`."""
+    return build_records(cursor, base_offset, base_timestamp, append_time_ms, Record)
+
+
 def decode_records(buffer: Buffer, position: int = 0, *, header: BatchHeader | None = None) -> Iterator[Record]:
     """Yield the records of the batch at ``position``, decompressing them if necessary.
 
@@ -82,8 +93,12 @@ def _first_cursor(header: BatchHeader, content: bytes) -> RecordCursor:
 
 
 def _records_after(cursor: RecordCursor, header: BatchHeader) -> Iterator[Record]:
-    append_time_ms = header.max_timestamp if header.is_log_append_time else None
-    return build_records(cursor, header.base_offset, header.base_timestamp, append_time_ms, Record)
+    return as_records(cursor, *decoder_arguments(header))
+
+
+def decoder_arguments(header: BatchHeader) -> tuple[int, int, int | None]:
+    """Return the arguments of a `BatchDecoder` that follow its cursor."""
+    return header.base_offset, header.base_timestamp, header.max_timestamp if header.is_log_append_time else None
 
 
 def open_records(buffer: Buffer, header: BatchHeader, position: int = 0) -> RecordCursor:
