@@ -1,22 +1,26 @@
-"""Transactions, consume, share groups, small requests and WAL scans, compared with another checkout of exactlog.
+"""The broker, the WAL, HTTP and the replication into a store, compared with another checkout of exactlog.
 
 git worktree add ../baseline REVISION && make -C ../baseline setup
 make bench ARGS='--only baseline --baseline ../baseline'
 """
 
+import json
 import os
 import subprocess
 import sys
+from dataclasses import asdict, replace
 from functools import cache, partial
 from pathlib import Path
 from typing import Final
 
 from bench.harness.librdkafka import produce_singly
-from bench.harness.loads import consume, on
-from bench.harness.rows import VALUE, MeasurementError, Row, Run, Session
+from bench.harness.loads import consume, on, produce
+from bench.harness.rows import Figures, MeasurementError, Row, Run, Session
 from bench.harness.share_consumers import consume_shared
-from bench.harness.systems import exactlog, new_broker, new_folder
+from bench.harness.systems import exactlog, new_broker
+from bench.rows import http, replication, wal
 from bench.rows.broker import MANY_PRODUCERS
+from tests.peers import PROJECT
 
 PEER: Final = "The baseline"
 
@@ -33,23 +37,50 @@ def _baseline(session: Session) -> str:
     return session.enter_context(new_broker(session, checkout=baseline_checkout(session))).address
 
 
-def _wal_scans(session: Session, *, is_baseline: bool) -> Run:
-    program = Path(__file__).parents[1] / "programs" / "wal_scan.py"
-    checkout = baseline_checkout(session) if is_baseline else program.parents[2]
-    command = [sys.executable, "-P", str(program), f"{new_folder()}/log", str(session.size(400, quick=10))]
-    environment = os.environ | {"PYTHONPATH": str(checkout / "src")}
-    return lambda _seconds: {VALUE: float(subprocess.check_output(command, env=environment))}
+def _in_child(module: str, name: str, session: Session, *, is_baseline: bool) -> Run:
+    """Prepare our side of a row in a process that imports one checkout's exactlog, and this checkout's benchmarks."""
+    checkout = baseline_checkout(session) if is_baseline else PROJECT
+    options = json.dumps(asdict(session.options), default=str)
+    child = session.enter_context(
+        subprocess.Popen(
+            [sys.executable, "-m", "bench.programs.row_side", module, name, options],
+            cwd=PROJECT,
+            env=os.environ | {"PYTHONPATH": str(checkout / "src")},
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            text=True,
+        )
+    )
+    session.callback(child.terminate)
+
+    def receive() -> Figures:
+        assert child.stdout is not None
+        if not (line := child.stdout.readline()):
+            raise MeasurementError(f"`{name}` failed with the source in {checkout}")
+        figures: Figures = json.loads(line)
+        return figures
+
+    def run(seconds: float) -> Figures:
+        print(seconds, file=child.stdin, flush=True)
+        return receive()
+
+    receive()  # the side is prepared
+    return run
 
 
 ROWS: Final = (
-    Row(
-        "baseline-wal-scan",
-        "WAL scan, entry by entry, embedded",
-        "entries/s",
-        partial(_wal_scans, is_baseline=False),
-        partial(_wal_scans, is_baseline=True),
-        PEER,
-        is_default=False,
+    *(
+        replace(
+            row,
+            name=f"baseline-{row.name}",
+            ours=partial(_in_child, module.__name__, row.name, is_baseline=False),
+            peer=partial(_in_child, module.__name__, row.name, is_baseline=True),
+            peer_name=PEER,
+            is_default=False,
+        )
+        for module in (wal, http, replication)
+        for row in module.ROWS
+        if row.is_default
     ),
     *(
         Row(
@@ -69,6 +100,15 @@ ROWS: Final = (
         "records/s",
         on(exactlog(), consume),
         on(_baseline, consume),
+        PEER,
+        is_default=False,
+    ),
+    Row(
+        "baseline-produce",
+        "Produce uncompressed 1 KiB records, franz-go",
+        "records/s",
+        on(exactlog(), produce),
+        on(_baseline, produce),
         PEER,
         is_default=False,
     ),
