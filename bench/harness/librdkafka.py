@@ -13,12 +13,15 @@ from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Message, Pro
 
 from bench.harness.loads import TIMEOUT_S, client_settings, create_topic, delete_topic, end_offset
 from bench.harness.rows import LONGEST_WAIT, VALUE, Figures, MeasurementError, seconds_of
+from bench.harness.systems import touch_memory
 
 WORKERS: Final = 4
 RECORDS_PER_TRANSACTION: Final = 10
 _BACKLOG_PER_SECOND: Final = 10_000
 """The records for each worker. A worker that reaches their end stops early."""
 _QUEUED_MAX: Final = 100_000  # the default of queue.buffering.max.messages
+_PRODUCED_BYTES_PER_SECOND: Final = 500_000_000
+"""More than any server has taken from `produce_orders`."""
 _IN_FLIGHT: Final = 200
 _RECORD: Final = b"x" * 100
 
@@ -70,6 +73,7 @@ def produce_orders(address: str, seconds: float, *, compression: str) -> Figures
     end_offset(address, topic)  # waits until the partition has a leader
     producer = Producer(client_settings(address) | {"compression.type": compression})
     producer.list_topics(topic, TIMEOUT_S)
+    touch_memory(round(_PRODUCED_BYTES_PER_SECOND * seconds))
     count = 0
     began = time.perf_counter()
     while time.perf_counter() - began < seconds:

@@ -21,7 +21,7 @@ from confluent_kafka.admin import (  # type: ignore[attr-defined]  # the package
 )
 
 from bench.harness.rows import LAG, LONGEST_WAIT, P99, VALUE, Figures, MeasurementError, Run, Session, Side
-from bench.harness.systems import Server
+from bench.harness.systems import Server, touch_memory
 from tests.peers import PROJECT
 from tests.peers.go_programs import build_go_program
 from tests.support.waiting import wait_until
@@ -123,8 +123,9 @@ def open_transactions(address: str, count: int, **flags: object) -> None:
 
 def produce(address: str, seconds: float) -> Figures:
     """Produce at full speed. The latency would only measure the client's queue, so it is left out."""
-    topic = create_topic(address)
-    report = loadgen("produce", address, topic=topic, size=KIB, n=round(150_000 * seconds))
+    topic, count = create_topic(address), round(150_000 * seconds)
+    touch_memory(2 * count * KIB)  # for the page cache, the client and the server
+    report = loadgen("produce", address, topic=topic, size=KIB, n=count)
     delete_topic(address, topic)  # a warm-up alone would leave gigabytes
     return {VALUE: report["records_per_s"], LONGEST_WAIT: report["max_ms"]}
 

@@ -1,6 +1,7 @@
 """Starts the measured servers. Each one listens on a free loopback port and has its own folder."""
 
 import atexit
+import mmap
 import os
 import shutil
 import subprocess
@@ -68,14 +69,15 @@ def exactlog(*options: str) -> Server:
     return lambda session: shared_broker(session, *options).address
 
 
-def plain_installation(session: Session) -> str:
+@cache
+def plain_installation(session: Session) -> ServedBroker:
     """Start a broker as a plain `pip install` builds it: without uvloop, and with only the record scanner compiled."""
     folder = new_folder()
     command = (sys.executable, "-c", _WITHOUT_UVLOOP)
     broker = ServedBroker(
         folder / "data", log=folder / "broker.log", command=command, environment={CHOOSE_BUILD: "scanners"}
     )
-    return session.enter_context(broker).address
+    return session.enter_context(broker)
 
 
 def new_kafka(properties: Mapping[str, str] | None = None, java_options: Sequence[str] = ()) -> ApacheKafka:
@@ -97,6 +99,15 @@ def processor_ms(pid: int) -> float:
     """Return the processor time of all threads of a process."""
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) * 1000 / os.sysconf("SC_CLK_TCK")
+
+
+def touch_memory(size_bytes: int) -> None:
+    """Use this much memory and free it, so that a round's page cache gets pages that exist.
+
+    A virtual machine's host provides each page at its first use. That can triple a broker's time for a write, and
+    would penalize whichever side happens to get the fresh pages.
+    """
+    mmap.mmap(-1, size_bytes, flags=mmap.MAP_PRIVATE | mmap.MAP_POPULATE).close()
 
 
 def _require_same_version(python: Path) -> None:

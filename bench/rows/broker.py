@@ -153,9 +153,21 @@ def _many_producers(protocol: int, work: str) -> Row:
     return Row(f"{name}-default", work, "txn/s", ours, peer, f"{KAFKA}, no sync, best round")
 
 
+def _many_on_plain(session: Session) -> Run:
+    broker = plain_installation(session)
+    return on(lambda _: broker.address, partial(MANY_PRODUCERS[2], pid=broker.ready["pid"]))(session)
+
+
 _CLIENTS: Final = "200 franz-go clients with quick retries"
 _MANY: Final = _many_producers(2, f"Transactions, {_CLIENTS}")
 _MEDIANS: Final = replace(_MANY, peer_name=f"{KAFKA}, no sync")
+_BROKER_TIME: Final = replace(
+    _MEDIANS,
+    name="txn-broker-time",
+    work=f"The broker's processor time for a transaction, {_CLIENTS}",
+    unit="µs",
+    figures=(BROKER_US, BROKER_US),
+)
 _PRODUCE: Final = tuple(_rows("produce", "Produce uncompressed 1 KiB records, franz-go", "records/s", produce))
 
 ROWS: Final = (
@@ -163,19 +175,11 @@ ROWS: Final = (
     replace(
         _MEDIANS, name="txn-commit-p99", work=f"Commit P99, {_CLIENTS}", unit="ms", figures=(COMMIT_P99, COMMIT_P99)
     ),
-    replace(
-        _MEDIANS,
-        name="txn-broker-time",
-        work=f"The broker's processor time for a transaction, {_CLIENTS}",
-        unit="µs",
-        figures=(BROKER_US, BROKER_US),
-    ),
+    _BROKER_TIME,
     replace(_MANY, name="txn-fake", peer=on(in_memory_fake, MANY_PRODUCERS[2]), peer_name="franz-go's in-memory fake"),
+    replace(_MANY, name="txn-interpreted", work=f"{_MANY.work}, plain `pip install`", ours=_many_on_plain),
     replace(
-        _MANY,
-        name="txn-interpreted",
-        work=f"{_MANY.work}, plain `pip install`",
-        ours=on(plain_installation, MANY_PRODUCERS[2]),
+        _BROKER_TIME, name="txn-interpreted-time", work=f"{_BROKER_TIME.work}, plain `pip install`", ours=_many_on_plain
     ),
     _many_producers(1, f"{_MANY.work}, protocol 1"),
     *_rows("txn-one", "Transactions, one franz-go client", "txn/s", ONE_CLIENT),
