@@ -1,6 +1,8 @@
 """The few rows that the README and the chart show, named for a reader who does not know the benchmarks.
 
 Neither list has a row whose ratio mostly measures a client's retry backoff, such as `txn-one-*` or `txn-workers-*`.
+Nor do they have `txn-commit-p99`, because Kafka responds to a commit before it writes the markers. Its next transaction
+waits for them instead, so only whole transactions compare like with like.
 """
 
 from typing import Final
@@ -9,6 +11,8 @@ from bench.harness.report import Caption
 
 _KAFKA: Final = "Kafka, which does not sync"
 _SYNCED_KAFKA: Final = "Kafka, set to sync"
+_SAME_KAFKA: Final = "The same measurement of Kafka"
+_BROKER_TIME: Final = "The broker's processor time for each (less is better)"
 _CONNECTOR: Final = "Spark's Kafka connector"
 _SAME_BROKER: Final = "on the same exactlog broker"
 
@@ -17,13 +21,18 @@ HEADLINES: Final = {
         "Transactions of one record each, by 200 Go clients, **plain installation**",
         f"{_KAFKA}. All clients retry after 1 ms",
     ),
-    "txn-many-2-default": Caption("The same transactions, **compiled broker**", "The same measurement of Kafka"),
-    "txn-commit-p99": Caption(
-        "Time within which 99% of their commit calls return (less is better), compiled broker", _KAFKA
+    "txn-many-2-default": Caption(
+        "The same transactions, **compiled broker**",
+        _SAME_KAFKA,
+        p99_work="Time within which 99% of those transactions finish (less is better)",
     ),
-    "produce-default": Caption(
-        "Batched writes of 1 KiB records by one Go client, without transactions, compiled broker", _KAFKA
+    "txn-interpreted-time": Caption(f"{_BROKER_TIME}, plain installation", _SAME_KAFKA),
+    "txn-broker-time": Caption(f"{_BROKER_TIME}, compiled broker", _SAME_KAFKA),
+    "produce-synced": Caption(
+        "Batched writes of 1 KiB records by one Go client, **both sides sync**, compiled broker", _SYNCED_KAFKA
     ),
+    "produce-default": Caption("The same writes with **each side's defaults**, so only exactlog syncs", _KAFKA),
+    "consume": Caption("Reads of 1 KiB records by one Go client, compiled broker", "Kafka"),
     "processor": Caption(
         "Orders billed by `Processor`, up to 10,000 in each transaction, compiled broker",
         f"A hand-written Python loop with 10,000 in each, {_SAME_BROKER}",

@@ -32,10 +32,11 @@ explains the weak ratios."""
 
 
 class Caption(NamedTuple):
-    """A row's work and peer in plain words."""
+    """A row's work and peer in plain words. With `p99_work`, the README also shows the P99 of the same rounds."""
 
     work: str
     peer_name: str
+    p99_work: str = ""
 
 
 class Line(NamedTuple):
@@ -124,7 +125,10 @@ def publish(
     if len({runs[name] for name in shown}) > 1:
         raise ValueError(f"the README's rows must come from one run. Measure them with `--only {' '.join(headlines)}`")
     table: list[Sequence[str]] = [("Work", "Compared with", "exactlog", "The other", "Ratio")]
-    table += [_headline(headlines[name], lines[name]) for name in shown]
+    for name in shown:
+        table.append(_headline(headlines[name], lines[name]))
+        if headlines[name].p99_work:
+            table.append(_p99_headline(headlines[name], entries[name].summary))
     blocks = [*warning, _markdown(table, text_columns=2), *_remarks(entries[name] for name in shown)]
     pages = {project / "README.md": _with_headlines(project / "README.md", blocks)}
     if targets:
@@ -146,7 +150,7 @@ def publish(
     (project / PAGE).write_text("\n\n".join(blocks) + "\n", encoding="utf-8")
 
     rates = [(caption, entries[name].summary) for name, caption in (bars or {}).items() if name in entries]
-    drawn = [Bar(*caption, each.ratio, *each.spread) for caption, each in rates if each.ratio is not None]
+    drawn = [Bar(*caption[:2], each.ratio, *each.spread) for caption, each in rates if each.ratio is not None]
     (project / CHART).write_text(bar_chart(drawn, warning=" ".join(warning).strip("*")), encoding="utf-8")
 
 
@@ -164,7 +168,14 @@ def _require_one_figure_for_each_side(rows: Sequence[Row], entries: Mapping[str,
 def _headline(caption: Caption, cells: Line) -> tuple[str, ...]:
     unit = "a second" if cells.unit.endswith("/s") else cells.unit
     peer = f"{cells.peer} {unit}" if cells.peer else ""
-    return (*caption, f"{cells.ours} {unit}", peer, cells.ratio or (peer and cells.spread))
+    return (*caption[:2], f"{cells.ours} {unit}", peer, cells.ratio or (peer and cells.spread))
+
+
+def _p99_headline(caption: Caption, summary: Summary) -> tuple[str, ...]:
+    ours, *peers = summary.p99_ms  # a row that stalled has no figures of its peer
+    peer = f"{number(peers[0])} ms" if peers else ""
+    ratio = "" if summary.ratio is None else f"{number(peers[0] / ours)}x"
+    return caption.p99_work, caption.peer_name, f"{number(ours)} ms", peer, ratio
 
 
 def _with_headlines(page: Path, blocks: Sequence[str]) -> str:

@@ -179,3 +179,14 @@ def test_second_measurement_of_a_source_keeps_only_a_ratio_that_repeats(project,
     publish(project, sections, {}, Results(source, "2 cores", "2026-01-03", False, second))
 
     assert cells in (project / PAGE).read_text()
+
+
+@pytest.mark.parametrize(
+    ("peer", "cells"), [(MEASURED.peer, "2.00 ms | 50.0 ms | 25.0x"), (None, "2.00 ms |  | ")], ids=["ratio", "stall"]
+)
+def test_headline_can_add_the_p99_of_its_rounds(project, peer, cells):
+    results = Results("commit 1", "2 cores", "2026-01-02", False, {"a": Result(MEASURED.ours, peer)})
+
+    publish(project, [Section("Broker", [row("a")])], {"a": Caption("Rate", "a peer", p99_work="P99")}, results)
+
+    assert f"| P99 | a peer | {cells} |" in (project / "README.md").read_text()
