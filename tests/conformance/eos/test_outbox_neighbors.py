@@ -84,7 +84,8 @@ def test_scans_skip_the_rows_that_a_long_transaction_keeps(shop, work):
     with shop.transaction() as long, OutboxTables(shop.url).opened() as tables:
         long.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
         long.execute("SELECT 1") if work == "reads" else shop.outbox.send(long, "orders")
-        shop.send(*[""] * 1_000)
+        shop.send(*[""] * 1_100)
+        tables.pass_published(tables.last_number())  # as at the start of a turn, when the backlog still waits
         pass_all(tables)
         with tables.db.transaction(None):
             tables.query("SELECT set_config('enable_seqscan', 'off', true)")

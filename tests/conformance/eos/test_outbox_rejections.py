@@ -5,7 +5,7 @@ import os
 import pytest
 
 from exactlog.eos import RecordFailedError
-from exactlog.eos.outbox import rejections
+from exactlog.eos.outbox import rejections, row_search
 from exactlog.eos.outbox.marked_log import MarkedLog
 from exactlog.eos.outbox.tables import OutboxTables
 from exactlog.eos.runtime.admin import TopicAdmin
@@ -134,7 +134,7 @@ def validating():
 
 @on_sqlite
 def test_many_rows_that_the_broker_rejects_take_few_producers(shop, validating, monkeypatch):
-    monkeypatch.setattr(rejections, "SEARCH_S", 600)
+    monkeypatch.setattr(row_search, "RUN_S", 600)
     turns = count_calls(monkeypatch, MarkedLog, "open")
     with shop.transaction() as db:
         for number in range(80):
@@ -156,7 +156,7 @@ def test_many_rows_that_the_broker_rejects_take_few_producers(shop, validating, 
 
 @on_sqlite
 def test_unfinished_search_lets_other_keys_pass_and_keeps_the_order_of_its_own(shop, validating, monkeypatch):
-    monkeypatch.setattr(rejections, "SEARCH_S", 0)
+    monkeypatch.setattr(row_search, "RUN_S", 0)
     for key in "ab":
         shop.send("bad", topic="invoices", key=key)
     shop.send("after its invoice", key="b")
@@ -165,6 +165,20 @@ def test_unfinished_search_lets_other_keys_pass_and_keeps_the_order_of_its_own(s
     drain_the_rest(shop.relay(validating))
 
     assert values(validating) == ["free", "after its invoice"]
+
+
+@on_sqlite
+def test_search_for_compressed_rows_that_are_too_large_clears_other_topics_first(shop, broker, monkeypatch):
+    broker.create_topic("other")
+    monkeypatch.setattr(row_search, "RUN_S", 0)
+    shop.send(*[os.urandom(3_000) if number % 2 else "good" for number in range(8)], key=None)
+    shop.send("free", topic="other")
+
+    drain_the_rest(shop.relay(broker, {"compression.type": "gzip"}))
+
+    assert (values(broker), values(broker, "other")) == (["good"] * 4, ["free"])
+    assert len(shop.outbox.backlog().rejected) == 4
+    assert broker.records("other")[0].timestamp_ms < broker.records("orders")[0].timestamp_ms
 
 
 @on_sqlite

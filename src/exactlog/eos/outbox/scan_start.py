@@ -48,7 +48,7 @@ class ScanStart:
         The caller must have committed a write since it saw that number. A snapshot lists only the open transactions
         that are older than a finished one, so that write makes it list all that can hold a lower number.
         """
-        if assigned >= self._assigned + ADVANCE_MIN:
+        if assigned >= self.number + ADVANCE_MIN:
             self._assigned = assigned
             self._move()
 
