@@ -174,8 +174,11 @@ class BackupWriter:
         self._uploader.number = numbers[-1] + 1 if numbers else 1
         self._is_open = True
 
-    def write(self, cut: Cut, progress: Progress) -> Manifest:
+    def write(self, cut: Cut, progress: Progress, *, follows_erasure: bool = False) -> Manifest:
         """Store a cut and return its manifest, which is the previous one if nothing has changed.
+
+        Args:
+            follows_erasure: whether keys were erased. Their records may have been only in segments that were trimmed.
 
         Raises:
             CutOutdatedError: the caller must take a new cut.
@@ -188,7 +191,7 @@ class BackupWriter:
             self._check_some_objects()
         known = self._copies
         copies = self._copies = {_key(each): known.get(_key(each)) or PartitionCopy() for each in cut.partitions}
-        if any(copies[_key(each)].has_erased_segment(each) for each in cut.partitions):
+        if follows_erasure or any(copies[_key(each)].has_erased_segment(each) for each in cut.partitions):
             # Any shared object may have a piece of that segment, and would keep it for as long as the rest is needed.
             self._uploader.flush()
             self._forget_unusable(self._extents(), self._store.sizes(DATA), forgets_shared=True)

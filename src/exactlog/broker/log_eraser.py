@@ -54,6 +54,7 @@ class LogEraser:
         cleaner: returns the log cleaner, whose thread does the rewriting.
         flush_commit_journal: deletes the commit journal's files, and returns whether that succeeded.
         on_sync_failed: called with the reason when a sync fails.
+        on_keys_erased: called after each erasure by key.
     """
 
     def __init__(
@@ -63,11 +64,13 @@ class LogEraser:
         clock: Clock,
         *,
         on_sync_failed: Callable[[str], None],
+        on_keys_erased: Callable[[], None],
     ) -> None:
         self._cleaner = cleaner
         self._flush_commit_journal = flush_commit_journal
         self._clock = clock
         self._on_sync_failed = on_sync_failed
+        self._on_keys_erased = on_keys_erased
         self._outcomes: dict[tuple[PartitionLog, int], _Outcome] = {}
         self._waiting: dict[PartitionLog, dict[int, _Outcome]] = {}  # the erasures of each partition's next pass
         self._key_outcomes: dict[tuple[PartitionLog, KeyErasure], asyncio.Future[ErasureStatus | KafkaError]] = {}
@@ -196,6 +199,7 @@ class LogEraser:
                 return await cleaner.on_thread(partition, search)
             await self._rewrite(partition, removal)
         await self._delete_copies(partition)
+        self._on_keys_erased()
         return ErasureStatus(record_count=removal.filter.removed)
 
     async def _rewrite(self, partition: PartitionLog, erasing: ErasingPass) -> None:
