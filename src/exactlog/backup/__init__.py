@@ -1,6 +1,7 @@
 """Backups to a directory or a bucket, and restores. See docs/backup.md.
 
-A running broker backs itself up if `backup.url` is set. These functions need no broker.
+A running broker backs itself up if `backup.url` is set. These functions need no broker, except for `erase_keys`,
+which removes records from topics and their archives.
 """
 
 from typing import TYPE_CHECKING
@@ -14,6 +15,7 @@ if TYPE_CHECKING:
         BackupUrlError,
         DirectoryNotEmptyError,
     )
+    from exactlog.backup.key_erasure import ErasedRecords, ErasureReport, erase_keys
     from exactlog.backup.listing import list_cuts
     from exactlog.backup.offline import create_backup
     from exactlog.backup.reader import CutSummary
@@ -26,8 +28,11 @@ __all__ = [
     "BackupUrlError",
     "CutSummary",
     "DirectoryNotEmptyError",
+    "ErasedRecords",
+    "ErasureReport",
     "VerifiedBackup",
     "create_backup",
+    "erase_keys",
     "list_cuts",
     "restore_backup",
     "verify_backup",
@@ -41,6 +46,7 @@ _NAMES_BY_MODULE = {
         "DirectoryNotEmptyError",
     ],
     "exactlog.backup.listing": ["list_cuts"],
+    "exactlog.backup.key_erasure": ["ErasedRecords", "ErasureReport", "erase_keys"],
     "exactlog.backup.offline": ["create_backup"],
     "exactlog.backup.reader": ["CutSummary"],
     "exactlog.backup.restore": ["restore_backup"],

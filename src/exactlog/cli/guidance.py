@@ -27,6 +27,7 @@ EXAMPLES: Final = {
     "topic alter": ("orders -p 6 -c retention.ms=30d", "orders -c retention.ms=1d --dry-run"),
     "topic trim": ("orders --to @-7d --dry-run", "orders --to @-90d --archive s3://history/orders --yes"),
     "topic archives": ("orders", "orders --add s3://history/orders/2026-09 --add s3://history/orders/2026-10"),
+    "topic erase": ("usage plans --key c3 --dry-run", "usage --key-file keys.txt --yes"),
     "topic delete": ("orders --dry-run", "orders --yes"),
     "group": ("list", "describe billing"),
     "group list": ("--json",),

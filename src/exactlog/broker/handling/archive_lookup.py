@@ -17,7 +17,8 @@ _logger = logging.getLogger(__name__)
 async def find_archives(context: RequestContext, name: TopicPartition) -> bytes | ErrorCode:
     """Return the encoded list. An unavailable coordinator is an error, because an empty list would hide records."""
     broker = context.broker
-    if not context.allows(Operation.READ, ResourceType.TOPIC, name.topic):
+    # An erasure must find the archives, and needs only the permission to delete.
+    if not any(context.allows(each, ResourceType.TOPIC, name.topic) for each in (Operation.READ, Operation.DELETE)):
         return ErrorCode.TOPIC_AUTHORIZATION_FAILED
     if (topic := broker.topics.by_name(name.topic)) is None:
         return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION

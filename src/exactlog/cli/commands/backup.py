@@ -182,6 +182,8 @@ def restore(
             "restore needs either --data-dir or --topic",
             hint="--take-over belongs to --data-dir. --as and --work-dir belong to --topic.",
         )
+    if data_dir is not None or not ArchiveLocation(open_store(url)).exists:  # An erasure changes archives too.
+        settings.say("Repeat every erasure that was made after this cut, because its records are back.")
     write_object(row, output=settings.output_of_list())
 
 
