@@ -109,7 +109,11 @@ def test_timeout_is_late_five_minutes_after_it_is_due_although_its_worker_has_go
     transact(broker, "aborted", "shop-timeouts", "not a timeout", end="abort")
     sent_ms = produce(broker, "shop-timeouts", ago_min=1)
     produce(broker, "shop-timeouts")
-    run_once(http, processor)
+    run_once(
+        http,
+        processor,
+        lambda: any(each["committed_offset"] is not None for each in http.get("groups/shop").json["offsets"]),
+    )
     row = waiting(http)["shop-timeouts"]
     assert (row["kind"], row["unread"], row["next_due_ms"]) == ("delayed", 2, sent_ms + 30 * MINUTE_MS)
 

@@ -31,8 +31,8 @@ class Waiting(Struct, frozen=True, kw_only=True):
 
     `kind` is `input` for a topic without a delay, and `unknown` if no worker has reported whether it has one.
     `next_due_ms` is the time at which the first unread record is or was due. It is null if there is none, or if its
-    delay or its timestamp is unknown. `is_late` says that this was five minutes ago or more. A due timeout also waits
-    for the records of the topic in `waits_for`.
+    delay or its timestamp is unknown. `is_late` says that this was five minutes ago or more, unless the group is a
+    scheduled job between its runs. A due timeout also waits for the records of the topic in `waits_for`.
     """
 
     topic: str
@@ -103,7 +103,7 @@ def _row(group_id: str, report: DelayReport, topic: str, partitions: Mapping[int
         unread_is_exact=all(each.is_exact for each in partitions.values()),
         next_due_ms=due_ms,
         overdue_ms=overdue_ms,
-        is_late=(overdue_ms or 0) >= LATE_MS,
+        is_late=(overdue_ms or 0) >= LATE_MS and not report.is_between_runs,
     )
 
 

@@ -18,6 +18,8 @@ from exactlog.core.model.ids import ZERO_UUID
 
 DELAY_REPORT_PARTITION: Final = 2_000_000_001
 """No topic has this partition. An offset for it reports a processor's delay (docs/formats/delay_report.md)."""
+SCHEDULED_RUN: Final = "scheduled"
+"""The metadata of a delay report from a run that ends when it has caught up."""
 
 
 class OffsetCommitRequestPartition(Structure):

@@ -96,6 +96,7 @@ class DelayReport(Structure):
 
     now_ms: Int64 = 0
     topics: tuple[ReportedDelay, ...] = ()
+    is_between_runs: Annotated[Bool, Field("8+", tag=FIRST_TAG_OF_OUR_OWN, ignorable=True)] = False
 
 
 class OffsetFetchResponseGroup(Structure):

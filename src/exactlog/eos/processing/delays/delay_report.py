@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from confluent_kafka import TopicPartition
 
-from exactlog.core.protocol.messages.offset_commit import DELAY_REPORT_PARTITION
+from exactlog.core.protocol.messages.offset_commit import DELAY_REPORT_PARTITION, SCHEDULED_RUN
 from exactlog.eos.processing.job import ProcessorJob
 from exactlog.eos.runtime.admin import TIMEOUT_S, TopicAdmin
 
@@ -27,7 +27,8 @@ _REJECTED_RENEWAL_S: Final = 3600.0
 class DelayReporter:
     """The reports of one loop. They begin with its first assignment, because the group then exists."""
 
-    def __init__(self, job: ProcessorJob, admin: TopicAdmin) -> None:
+    def __init__(self, job: ProcessorJob, admin: TopicAdmin, *, is_scheduled: bool) -> None:
+        self._metadata = SCHEDULED_RUN if is_scheduled else ""
         self._job = job
         self._admin = admin
         self._topics: set[str] = set()
@@ -49,7 +50,7 @@ class DelayReporter:
         if self._request is None and monotonic() >= self._due_at:
             options = self._job.options
             entries = [
-                TopicPartition(topic, DELAY_REPORT_PARTITION, options.delays.delay_ms(topic) or 0)
+                TopicPartition(topic, DELAY_REPORT_PARTITION, options.delays.delay_ms(topic) or 0, self._metadata)
                 for topic in sorted(self._topics)
             ]
             self._sent_at, self._due_at = monotonic(), monotonic() + RENEWAL_S
