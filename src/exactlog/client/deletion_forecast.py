@@ -15,7 +15,7 @@ from typing import Final
 from msgspec import Struct
 
 from exactlog.client.ports import LATEST, AuthenticationError, Client, NoBrokerError
-from exactlog.client.unread_losses import GroupLoss, find_losses
+from exactlog.client.unread_losses import GroupLoss, Losses, find_losses
 from exactlog.core.config.definition import InvalidConfig
 from exactlog.core.config.topic_configs import validate_topic_config
 from exactlog.core.log.retention import UNLIMITED, Retention, configured_retention
@@ -215,6 +215,7 @@ class _Forecaster:
     ) -> Sequence[GroupLoss]:
         if retention_ms is None and not any(later_starts.values()):
             return ()
+        found = Losses((), ())
         async with self.finding("The effect on groups"):
             search_s = min(_SEARCH_S_MAX, self._client.deadline_s / 3)
             found = await find_losses(self._client, starts, later_starts, retention_ms=retention_ms, search_s=search_s)
@@ -222,8 +223,7 @@ class _Forecaster:
             if not self._sees_all_groups:
                 unknown.append("The effect on any group that you may not describe is unknown.")
             self.forecast.unknown = list(dict.fromkeys(unknown))
-            return found.losses
-        return ()
+        return found.losses
 
     async def find_losses_of_all(self) -> Sequence[GroupLoss]:
         """Return what groups lose with all of the topic's records."""

@@ -6,15 +6,20 @@ The check follows each deletion. A periodic one would miss a running consumer, w
 import asyncio
 import logging
 from asyncio.tasks import sleep
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
 from exactlog.broker.coordinator.shards import Shards
 from exactlog.concurrency.held_tasks import start_task
+from exactlog.core.backup.known_archives_format import archive_group, known_archives
 from exactlog.core.group.activity import LONG_IDLE_MS
+from exactlog.core.group.limits import is_lag_report
+from exactlog.core.group.requests import CommittedOffset
 from exactlog.core.group.shard import GroupShard
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.error_code import ErrorCode
+from exactlog.core.model.errors import DecodeError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.metrics import Registry
 from exactlog.storage.partition.partition_log import PartitionLog
@@ -33,6 +38,7 @@ class GroupLosses:
         self._shards = shards
         self._clock = clock
         self._unchecked: dict[TopicPartition, range] = {}
+        self._topic_ids: dict[str, object] = {}
         self._checking: asyncio.Task[None] | None = None
         self._lost_at_ms: dict[str, int] = {}
         description = "Recently active consumer groups whose unread records were deleted in the last hour."
@@ -46,10 +52,26 @@ class GroupLosses:
         if self._checking is not None:
             self._checking.cancel()
 
+    def is_archived_for(self, group_id: str, topic_id: object, key: TopicPartition, offsets: range) -> bool:
+        """Return whether a group stands for a stream or an export that finds these deleted offsets in archives."""
+
+        def committed(number: int) -> CommittedOffset | None:
+            runner = self._shards.find(name := archive_group(topic_id, number))
+            return None if runner is None else runner.machine.offsets(name).get(key)
+
+        position = offsets.start
+        if is_lag_report(group_id):
+            with suppress(DecodeError):  # The reader reports an invalid record of the archives itself.
+                for each in sorted(known_archives(committed), key=lambda each: each.start_offset):
+                    position = each.end_offset if position in each.offsets else position
+        return position >= offsets.stop
+
     def _on_published(self, partition: PartitionLog, end_before: int, _error: ErrorCode) -> None:
         deleted = range(end_before, partition.table.deleted_records_end)
         if not deleted:  # The move failed, or removed only markers and aborted records.
             return
+        if partition.table.metadata is not None:
+            self._topic_ids[partition.topic_partition.topic] = partition.table.metadata.topic_id
         earlier = self._unchecked.get(partition.topic_partition, deleted)
         self._unchecked[partition.topic_partition] = range(earlier.start, deleted.stop)
         if self._checking is None or self._checking.done():
@@ -61,10 +83,14 @@ class GroupLosses:
             if ErrorCode.COORDINATOR_LOAD_IN_PROGRESS in loaded.missing.values():
                 continue
             deleted, self._unchecked = self._unchecked, {}
+            topic_ids, self._topic_ids = self._topic_ids, {}
             for runner in loaded.runners:
                 for group_ids in runner.machine.group_slices(offsets_max=_SLICE_OFFSETS_MAX):
-                    for loss in runner.machine.losses(group_ids, deleted, now_ms=self._clock.now_ms()):
-                        self._report(*loss)
+                    for name, lost, idle_ms in runner.machine.losses(group_ids, deleted, now_ms=self._clock.now_ms()):
+                        if not all(
+                            self.is_archived_for(name, topic_ids.get(key.topic), key, lost[key]) for key in lost
+                        ):
+                            self._report(name, lost, idle_ms)
                     await sleep(0)
         self._forget_old()
 

@@ -1,6 +1,6 @@
 """`exactlog topic trim --archive`: moves the records to an archive instead of only deleting them."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from itertools import dropwhile
 from pathlib import Path
@@ -16,7 +16,8 @@ from exactlog.cli.settings import Settings
 from exactlog.client.deletion_forecast import forecast_trim
 from exactlog.client.deletion_report import describe_forecast, describe_loss
 from exactlog.client.ports import Client, IsolationLevel
-from exactlog.client.unread_losses import find_losses
+from exactlog.client.unread_losses import GroupLoss, find_losses
+from exactlog.core.group.limits import is_lag_report
 from exactlog.core.model.errors import DataLossError, KafkaError, OffsetOutOfRangeError
 from exactlog.storage.catalog.catalog import CATALOG_NAME
 
@@ -49,7 +50,7 @@ async def archive_records(
         return {}
 
     async def require_read() -> None:
-        if not accepts_loss and (losses := (await find_losses(client, plan.ends)).certain):
+        if not accepts_loss and (losses := _not_archived((await find_losses(client, plan.ends)).certain)):
             raise DataLossError(
                 f"topic {topic} was not trimmed, because groups read only the topic, and not an archive. "
                 + " ".join(map(describe_loss, losses)),
@@ -59,6 +60,7 @@ async def archive_records(
             )
 
     forecast = await forecast_trim(client, topic, plan.ends)
+    forecast.losses = _not_archived(forecast.losses)
     starts: Offsets = plan.ends
     if dry_run:
         await require_read()
@@ -122,6 +124,11 @@ async def list_archives(
         for name, archives in known.items()
         for each in sorted(archives, key=lambda each: each.start_offset)
     ]
+
+
+def _not_archived(losses: Iterable[GroupLoss]) -> list[GroupLoss]:
+    """Leave out the streams and exports, because they continue through the archive."""
+    return [each for each in losses if not is_lag_report(each.group)]
 
 
 async def _local_data_dir(client: Client) -> Path | None:
