@@ -77,17 +77,22 @@ def _page(path: str, session: Session, *, is_large: bool) -> Run:
     return lambda seconds: {VALUE: statistics.median(latencies_ms(load, seconds / 5))}
 
 
-def _groups_page(session: Session, *, is_large: bool) -> Run:
-    """Time the first page of the groups, each of which has unread records in `orders`."""
+@cache
+def _groups_url(session: Session, *, is_large: bool) -> str:
+    """Return the console of a broker with many groups, each of which has unread records in `orders`."""
     count = GROUPS // _divisor(session, is_large=is_large)
     broker = session.enter_context(new_broker(session, *UNSYNCED, *WITH_HTTP))
     fill(broker.address, topic_count=0, record_count=100)
     url, body = broker.ready["http_url"], json.dumps({"offsets": [{"topic": "orders", "offset": 0}]}).encode()
     for number in range(count):
         urlopen(Request(f"{url}/api/v1/groups/group-{number:04}/offsets", body, method="PUT")).close()
-    load = partial(_get, f"{url}/groups")
-    if b"group-0000" not in load():
-        raise MeasurementError("the page does not list the first group")
+    return str(url)
+
+
+def _groups_page(session: Session, *, is_large: bool, path: str = "/groups", expected: bytes = b"group-0000") -> Run:
+    load = partial(_get, _groups_url(session, is_large=is_large) + path)
+    if expected not in load():
+        raise MeasurementError(f"the page {path} lacks {expected.decode()}")
     return lambda seconds: {VALUE: statistics.median(latencies_ms(load, seconds / 5))}
 
 
@@ -232,6 +237,15 @@ ROWS: Final = (
         partial(_groups_page, is_large=True),
         partial(_groups_page, is_large=False),
         "500 groups",
+        is_default=False,
+    ),
+    Row(
+        "console-overview",
+        "The console's overview with 5,000 groups",
+        "ms",
+        partial(_groups_page, is_large=True, path="/", expected=b"No group needs help"),
+        partial(_groups_page, is_large=True),
+        "Their list",
         is_default=False,
     ),
     _search_row("text", "for rare text", "contains=order-0000007", 1),

@@ -346,3 +346,77 @@ def test_schemas_page_says_how_to_turn_the_registry_on(page, expect):
         press(page, "Schemas", "link")
 
         expect(page.locator("main")).to_contain_text("--set schema.registry.enable=true")
+
+
+@in_browser
+def test_back_to_a_rejected_form_keeps_its_text(broker, http, page, expect, topic, *, errors):
+    broker.produce(topic, "tea")
+    mistakes = [
+        ("/topics", {"name": topic, "partitions": "3"}, "Create"),
+        ("/registry/register", {"subject": topic, "schema": "{"}, "Register"),
+        (f"/topics/{topic}/setting?key=retention.ms", {"value": "a week"}, "Preview"),
+        (f"/topics/{topic}?written=0", {"key": "7", "value": "milk", "headers": "source: web"}, "Produce"),
+    ]
+
+    def field(name):
+        return page.locator(f"form[method=post] [name={name}]")
+
+    for path, fields, button in mistakes:
+        page.goto(path)
+        for name, text in fields.items():
+            field(name).fill(text)
+        press(page, button)
+        expect(page.locator("#rejection")).to_be_visible()
+        press(page, "Groups", "link")
+        expect(page.locator("h1")).to_contain_text("roups")
+        page.go_back()
+        for name, text in fields.items():
+            expect(field(name)).to_have_value(text)
+            expect(field(name)).to_be_visible()
+
+    field("headers").fill("source=web")
+    for _ in range(2):
+        press(page, "Produce")
+        expect(page.get_by_role("status")).to_contain_text("offset 1")
+        page.go_back()
+        expect(page.locator("#submitted")).to_be_visible()
+        expect(field("headers")).to_have_value("source=web")
+    assert http.values(topic) == ["tea", "milk"]
+    assert all(re.search("status of 4(00|09|22)", each) for each in errors), errors
+    errors.clear()
+
+
+@in_browser
+def test_back_after_a_reset_does_not_say_that_nothing_was_reset(broker, page, expect, topic):
+    broker.produce(topic, "tea")
+    commit_offset(broker, topic, topic, 0)
+    page.goto(f"/group/reset?id={topic}&to=start")
+    page.get_by_label("Move to").select_option("end")
+    press(page, "Reset the offsets")
+    expect(page.get_by_role("alert")).to_contain_text("Nothing was reset")
+    press(page, "Reset the offsets")
+    expect(page.get_by_role("status")).to_have_text("The offsets were reset.")
+
+    page.go_back()
+
+    expect(page.locator("tbody")).to_contain_text("No change")
+    expect(page.get_by_role("alert")).to_have_count(0)
+
+
+@in_browser
+@pytest.mark.parametrize("width", WIDTHS)
+def test_current_tab_and_the_tables_of_versions_and_schemas_are_in_view(
+    broker, http, page, expect, topic, *, width, tmp_path
+):
+    broker.produce(topic, "tea")
+    Api(http.url).register(f"{topic}-value", PARCELS["AVRO"])
+    page.set_viewport_size({"width": width, "height": 760})
+    tables = [f"/topics/{topic}/versions", "/registry", f"/registry/subject?id={topic}-value"]
+
+    for number, path in enumerate(["/", "/groups", "/cluster", "/access", *tables]):
+        page.goto(path)
+        for tab in page.locator("nav [aria-current]").all():
+            expect(tab).to_be_in_viewport(ratio=0.95)
+        if path in tables:
+            assert page.locator(".scroll").evaluate("table => table.scrollWidth <= table.clientWidth"), path
+            check_screen(page, tmp_path / f"table-{number}")

@@ -13,7 +13,6 @@ import pytest
 from confluent_kafka import Consumer, TopicPartition
 
 from demo.served_broker import EXACTLOG, ServedBroker
-from exactlog.cli.main import main
 from exactlog.client.deletion_forecast import forecast_retention
 from exactlog.client.deletion_report import describe_forecast
 from exactlog.core.text.quantities import setting_in_units
@@ -27,7 +26,7 @@ from tests.http.test_console_schemas import check_screen, press
 from tests.http.test_corrected_letters import correction, redrive
 from tests.http.test_late_groups import broker, console_url, fail, http, produce, run_once, shop, waiting
 from tests.security.support import QUICK, USERS, acl, connected
-from tests.support.job_queues import JobQueue
+from tests.support.job_queues import COPY, JobQueue
 from tests.support.raw_client import RawClient
 from tests.support.waiting import wait_until
 
@@ -103,7 +102,16 @@ def preview(page, url, text):
         ("retention.bytes", "7B", "7"),
         ("retention.bytes", "-1", "-1"),
         ("retention.bytes", "1d", "1d"),
-        ("retention.bytes", "10G", "10G"),
+        ("retention.bytes", "10G", "10000000000"),
+        ("retention.bytes", "10Gi", "10737418240"),
+        ("retention.bytes", "1,500 GB", "1,500 GB"),
+        ("retention.bytes", "no limit", "-1"),
+        ("retention.ms", "1 day", "86400000"),
+        ("retention.ms", "1,000 Days 2 hours 1 millisecond", "86407200001"),
+        ("retention.ms", "6 min 5 s", "365000"),
+        ("retention.ms", "1 2 days", "1 2 days"),
+        ("retention.ms", "1 month", "1 month"),
+        ("retention.ms", "1,5 days", "1,5 days"),
         ("retention.ms", "10GB", "10GB"),
     ],
 )
@@ -209,7 +217,7 @@ def test_rejected_retention_advises_a_unit_that_the_form_takes(broker, page, exp
     expect(page.locator("#rejection")).to_contain_text("the console also take the units s, m, h and d, such as 365d")
     page.get_by_label("New value").fill("365d")
     press(page, "Preview")
-    expect(page.locator("#forecast")).to_contain_text("Preview of 365d")
+    expect(page.locator("#forecast")).to_contain_text("Preview of 365 days")
     assert all("status of 400" in each for each in errors)
     errors.clear()
 
@@ -272,7 +280,10 @@ def full_disk(tmp_path, config):
 
 @in_browser
 @pytest.mark.parametrize("index", [0, 1], ids=["trim", "archive"])
-def test_size_limit_that_cannot_free_a_full_disk_gives_the_command_that_does(page, expect, tmp_path, capsys, index):
+def test_size_limit_that_cannot_free_a_full_disk_gives_the_command_that_does(page, expect, tmp_path, index):
+    def run(*arguments):
+        return subprocess.run([EXACTLOG, "-b", served.address, *arguments], capture_output=True, text=True, check=True)
+
     with full_disk(tmp_path, {}) as served:
         forecast = preview(page, f"{served.ready['http_url']}/topics/clicks/setting?key=retention.bytes", "10MB")
         expect(forecast).to_contain_text("The disk is full, so the broker rejects the writes")
@@ -281,11 +292,10 @@ def test_size_limit_that_cannot_free_a_full_disk_gives_the_command_that_does(pag
         expect(page.locator("#size")).to_contain_text("The disk is full")
         command = page.locator("#size code", has_text="exactlog topic trim").all_inner_texts()[index]
         page.goto("about:blank")
-        assert main(["-b", served.address, "topic", "alter", "clicks", "-c", "retention.bytes=10MB"]) == 0
-        assert f"`{command}`" in capsys.readouterr().err
+        assert f"`{command}`" in run("topic", "alter", "clicks", "-c", "retention.bytes=10MB").stderr
 
         arguments = shlex.split(command.replace("URL", str(tmp_path / "archive")))[1:]
-        assert main(["-b", served.address, *arguments, "--yes"]) == 0
+        run(*arguments, "--yes")
 
         wait_until(lambda: write(served.address, ["clicks"], 100) == {"OK"})
         assert (tmp_path / "archive").exists() == bool(index)
@@ -315,3 +325,81 @@ def test_retention_frees_a_really_full_file_system_and_keeps_unread_records(page
         page.goto(url)
         expect(page.locator("#full-disk")).to_have_count(0)
         page.goto("about:blank")
+
+
+@in_browser
+@pytest.mark.parametrize(
+    ("key", "text", "shown", "stored"),
+    [
+        ("retention.ms", "7", "7 milliseconds", "7"),
+        ("retention.ms", "1 day", "1 day", "86400000"),
+        ("retention.bytes", "10G", "9.3 GiB", "10000000000"),
+    ],
+)
+def test_preview_shows_the_unit_and_says_that_a_changed_value_was_not_saved(
+    broker, http, page, expect, *, key, text, shown, stored
+):
+    broker.create_topic("usage")
+    forecast = preview(page, f"/topics/usage/setting?key={key}", "5000")
+    expect(forecast).to_be_visible()
+    expect(page.get_by_role("alert")).to_have_count(0)
+
+    page.get_by_label("New value").fill(text)
+    press(page, "Save")
+
+    expect(forecast.locator("h2")).to_have_text(f"Preview of {shown}")
+    expect(page.get_by_role("alert")).to_contain_text("Nothing was saved, because you changed the value")
+    assert config_of(http, "usage") == {}
+    press(page, "Save")
+    expect(page.get_by_role("status")).to_have_text("The topic was changed.")
+    assert config_of(http, "usage") == {key: stored}
+
+
+@in_browser
+@pytest.mark.parametrize("width", WIDTHS)
+def test_previews_name_failed_jobs_and_their_letters(broker, page, expect, *, width, tmp_path):
+    with RawClient(broker.port) as raw:
+        queue = JobQueue(broker, raw, {COPY: "false"})
+        queue.fail(b"a", b"b")
+    broker.clock.advance_ms(3_600_000)
+    page.set_viewport_size({"width": width, "height": 900})
+
+    for topic, noun in ((queue.topic.name, "failed jobs"), (queue.letter_topic.name, "dead letters")):
+        lost = f"2 {noun} that wait for a redrive"
+        expect(preview(page, f"/topics/{topic}/setting?key=retention.ms", "1m")).to_contain_text(f"loses {lost}.")
+        forecast = preview(page, f"/topics/{topic}/setting?key=cleanup.policy", "compact")
+        expect(forecast).to_contain_text(f"can lose up to {lost} to compaction.")
+        expect(forecast.locator(".good")).to_have_count(0)
+        assert page.evaluate("document.documentElement.scrollWidth") <= width
+        check_screen(page, tmp_path / "compaction")
+        page.goto(f"/topics/{topic}/delete")
+        expect(page.locator(".notice.bad:visible")).to_have_text(f"Group {queue.group} loses {lost}.")
+
+
+@in_browser
+def test_reset_of_a_processor_says_what_happens_to_its_retries_and_timeouts(broker, http, page, expect, tmp_path):
+    processor = shop(broker, handle=fail, retry_delays_s=[3600], retries=0, dead_letter_topic="failed")
+    for name in ("shop-orders", "shop-timeouts") * 2:
+        produce(broker, name)
+    run_once(http, processor, lambda: waiting(http)["shop.exactlog-retry-1"]["unread"] == 2)
+    commit_offset(broker, "plain", "shop-orders", 1)
+    notices = page.locator("#waiting p")
+
+    page.goto("/group/reset?id=shop&to=end")
+    expect(page.locator("#waiting .bad")).to_have_text(
+        [
+            f"{what}: 2. The reset moves the group past all of them, and those never run."
+            for what in ("Timeouts that wait in shop-timeouts", "Retries that wait in shop.exactlog-retry-1")
+        ]
+    )
+    check_screen(page, tmp_path / "reset")
+    page.goto("/group/reset?id=shop&to=offset&offset=1&topic=shop-timeouts")
+    expect(notices).to_contain_text(["past some of them", "does not move the group past them"])
+    page.goto("/group/reset?id=shop&to=start&topic=shop-orders")
+    expect(notices.last).to_contain_text("The worker skips the retries, redriven letters and timeouts")
+    expect(page.locator("#waiting .bad")).to_have_count(0)
+    commit_offset(broker, "shop", "shop-timeouts", 2)
+    page.goto("/group/reset?id=shop&to=start&topic=shop-timeouts")
+    expect(page.locator("#waiting .warning")).to_contain_text("finished records of shop-timeouts run again")
+    page.goto("/group/reset?id=plain&to=start")
+    expect(notices).to_have_count(0)

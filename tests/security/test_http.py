@@ -82,6 +82,7 @@ NEEDS = {
     "GET /topics/{topic}/details": (DESCRIBE, None),
     "GET /topics/{topic}/record": (READ, None),
     "GET /topics/{topic}/download": (READ, None),
+    "GET /topics/{topic}/key": (READ, None),
     "GET /topics/{topic}/resend": ([*READ, *WRITE], None),
     "POST /topics/{topic}/resend": ([*READ, *WRITE], "value=b"),
     "GET /topics/{topic}/tombstone": ([*READ, *WRITE], None),
@@ -115,6 +116,7 @@ NEEDS = {
 
 QUERIES = {
     "GET /topics/{topic}/record": "partition=0&offset=0",
+    "GET /topics/{topic}/key": "partition=0&offset=0",
     "GET /topics/{topic}/download": "partition=0&offset=0",
     "GET /topics/{topic}/setting": "key=retention.ms",
     "POST /topics/{topic}/setting": "key=retention.ms",

@@ -10,7 +10,8 @@ from exactlog.core.model.time_units import duration_in_ms, reason_time_is_implau
 
 TIME_HINT: Final = "Use a time such as 2026-11-27T10:00:00Z (UTC by default) or -1h30m, or milliseconds since 1970."
 
-_SIZE: Final = re.compile(r"([0-9]{1,19})(?:\.([0-9]{1,9}))? ?(?:([kmgt])(i?))?b", re.IGNORECASE | re.ASCII)
+_SIZE: Final = re.compile(r"([0-9]{1,19})(?:\.([0-9]{1,9}))? ?(?:([kmgt])(i?)b?|b)", re.IGNORECASE | re.ASCII)
+_UNIT_WORDS: Final = {"millisecond": "ms", "second": "s", "minute": "m", "hour": "h", "day": "d"}
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
@@ -22,13 +23,18 @@ def whole_number(text: str) -> int | None:
 
 
 def setting_in_units(name: str, text: str) -> str:
-    """Convert a duration such as `1d`, or a size such as `10GB` or `1.5GiB`, to the number that a setting takes.
+    """Convert a duration such as `1d` or `1 day`, or a size such as `10G` or `1.5 GiB`, to a setting's number.
 
     The end of the setting's name gives its unit. Any other text is returned unchanged, for the broker to validate.
     """
-    if name.endswith(".ms") and (duration_ms := duration_in_ms(text.strip())) is not None:
+    plain = re.sub(r"(?<=[0-9]),(?=[0-9]{3}(?![0-9]))", "", text.strip()) if name.endswith(".ms") else text.strip()
+    if name in {"retention.ms", "retention.bytes"} and plain.lower() == "no limit":
+        return "-1"
+    short = re.sub(f"(?i)({'|'.join(_UNIT_WORDS)})s?", lambda word: _UNIT_WORDS.get(word[1].lower(), word[0]), plain)
+    short = re.sub("(?<=[0-9]) (?=[a-z])|(?<=[a-z]) (?=[0-9])", "", short)
+    if name.endswith(".ms") and (duration_ms := duration_in_ms(short)) is not None:
         return str(duration_ms)
-    if name.endswith(".bytes") and (size := _SIZE.fullmatch(text.strip())):
+    if name.endswith(".bytes") and (size := _SIZE.fullmatch(plain)):
         whole, fraction, prefix, is_binary = size.groups("")
         exponent = " kmgt".index(prefix.lower() or " ")
         return str(int(whole + fraction) * (1024 if is_binary else 1000) ** exponent // 10 ** len(fraction))

@@ -17,7 +17,7 @@ from exactlog.client.idle_groups import NAMED_GROUPS_MAX
 from exactlog.client.redrive_plan import other_readers, progress_in, redrive_command, report_idle_readers
 from exactlog.core.codec.compression import Compression
 from exactlog.core.group.limits import REDRIVE_SUFFIX
-from exactlog.core.group.share.dead_letter_format import GROUP_HEADER, DeadLetter, decode_dead_letter
+from exactlog.core.group.share.dead_letter_format import GROUP_HEADER, DeadLetter
 from exactlog.core.group.share.redrive_progress_format import encode_redrive_progress
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.cluster_formats import ClusterFormat
@@ -29,6 +29,7 @@ from exactlog.http.exchange import Exchange
 from exactlog.http.operations.appends import writable_topic
 from exactlog.http.operations.browsing import browse
 from exactlog.http.operations.group_positions import group_positions
+from exactlog.http.operations.letter_index import dead_letter_in
 from exactlog.http.operations.log_scan import DATA_STATES, Found, scan
 from exactlog.http.operations.selection import Selection
 from exactlog.http.operations.topics import partitions_of
@@ -40,14 +41,6 @@ _SAMPLED_PARTITIONS: Final = 3
 _GROUP_ID_CHARACTERS_MAX: Final = 8_000  # a request holds 32,767 bytes of it, and a header can be longer
 
 LetterState: TypeAlias = Literal["resent", "redriven", "progress unknown"]
-
-
-def dead_letter_in(topic: Topic, found: Found) -> DeadLetter | None:
-    """Return a record's dead letter. A job can have a letter's headers too, so the topic must fit them."""
-    letter = decode_dead_letter(found.record)
-    if letter is None or topic.config.errors_deadletterqueue_group_enable:
-        return letter
-    return letter if letter.is_from_processor and letter.source.topic != topic.name else None
 
 
 async def letter_states(

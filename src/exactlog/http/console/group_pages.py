@@ -203,7 +203,25 @@ async def _preview_reset(exchange: Exchange) -> Response:
         for each in preview
     ]
     encoded, moves = msgspec.json.encode(offsets).decode(), _moves(preview)
-    return render(exchange, "group_reset", group=group, query=query, preview=preview, offsets=encoded, moves=moves)
+    return render(
+        exchange,
+        "group_reset",
+        group=group,
+        query=query,
+        preview=preview,
+        offsets=encoded,
+        moves=moves,
+        is_processor=_is_processor(group),
+        rewound={each.topic for each in preview if each.new_offset < (each.committed_offset or 0)},
+        skipped=_skipped_topics(group, preview),
+    )
+
+
+def _skipped_topics(group: GroupDetail, resets: Sequence[ResetOffset]) -> dict[str, bool]:
+    """Return the topics in which a reset skips offsets, and for each whether it leaves nothing unread."""
+    at_end = {(each.topic, each.partition) for each in resets if each.new_offset >= each.end_offset}
+    unread = {each.topic for each in group.offsets if each.unread != 0 and (each.topic, each.partition) not in at_end}
+    return {each.topic: each.topic not in unread for each in resets if each.new_offset > (each.committed_offset or 0)}
 
 
 def _moves(resets: Sequence[ResetOffset]) -> str:

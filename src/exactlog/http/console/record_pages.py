@@ -19,7 +19,7 @@ from exactlog.core.model.topic_name import reason_name_is_invalid
 from exactlog.core.topic_kinds import TopicKind, kind_among, kind_of
 from exactlog.http.caller import Caller
 from exactlog.http.console import formats
-from exactlog.http.console.dead_letters import dead_letter_in, letter_states
+from exactlog.http.console.dead_letters import letter_states
 from exactlog.http.console.forms import with_query_form
 from exactlog.http.console.produce_pages import may_write, returned_form, subjects_of
 from exactlog.http.console.rendering import ROWS, render, topic_name
@@ -28,13 +28,14 @@ from exactlog.http.exchange import Exchange, Handler
 from exactlog.http.limits import MIB
 from exactlog.http.models import Count, Input, Order, PartitionIndex, ShortText
 from exactlog.http.operations import browsing, reads, topics, versions
+from exactlog.http.operations.letter_index import dead_letter_in
 from exactlog.http.operations.log_scan import ALL_STATES, DATA_STATES, Found
 from exactlog.http.operations.record_decoding import DecodedParts, RecordDecoder
 from exactlog.http.operations.selection import Selection, parse_cursor, print_cursor
 from exactlog.http.problems import invalid
 from exactlog.http.times import parse_typed_time
 
-_PAGE_BYTES_MAX: Final = 16 * MIB  # of the records that are read; a page shows only the start of each
+PAGE_BYTES_MAX: Final = 16 * MIB  # of the records that are read; a page shows only the start of each
 _HEADERS_SHOWN_MAX: Final = 1_000
 
 
@@ -87,7 +88,7 @@ async def _records(exchange: Exchange) -> Response:
         limit=ROWS,
         offset=query.start,
         states=ALL_STATES if query.markers and not query.is_search else DATA_STATES,
-        bytes_max=_PAGE_BYTES_MAX,
+        bytes_max=PAGE_BYTES_MAX,
     )
     page = await exchange.unless_disconnected(reading)
     if turned is None:
@@ -127,7 +128,7 @@ async def _records(exchange: Exchange) -> Response:
         kind=kind,
         has_deleted=not page.found and _has_deleted_records(caller, topic, query.partition),
         decoded=decoded,
-        owners=await _owners(caller, (each for _, each in page.found)),
+        owners=await owners_of(caller, (each for _, each in page.found)),
         letter_states=await letter_states(caller, topic, page.found),
         may_write=kind is None and may_write(caller, topic),
     )
@@ -162,7 +163,7 @@ async def _records_as_of(exchange: Exchange, name: str, query: _BrowserQuery, ve
         version=version,
         below=None if query.start is None else query.start + 1,
         limit=ROWS,
-        bytes_max=_PAGE_BYTES_MAX,
+        bytes_max=PAGE_BYTES_MAX,
     )
     return render(
         exchange,
@@ -183,7 +184,7 @@ async def _decoded(decoder: RecordDecoder, found: Sequence[tuple[int, Found]]) -
     return {(partition, each.record.offset): parts for (partition, each), parts in zip(found, decoded, strict=True)}
 
 
-async def _owners(caller: Caller, found: Iterable[Found]) -> dict[int, str]:
+async def owners_of(caller: Caller, found: Iterable[Found]) -> dict[int, str]:
     """Return the transactional ids of the open transactions on a page, by producer id."""
     if not any(each.state == "open" for each in found):
         return {}
@@ -250,7 +251,7 @@ async def _record(exchange: Exchange) -> Response:
         key=key,
         value=value,
         headers=shown_headers,
-        owners=await _owners(caller, [found]),
+        owners=await owners_of(caller, [found]),
     )
 
 

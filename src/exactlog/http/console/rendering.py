@@ -15,11 +15,11 @@ from exactlog.core.group.limits import purpose_label
 from exactlog.core.group.retry_format import retry_step_of
 from exactlog.core.model.authorization import ANONYMOUS
 from exactlog.http.console import change_events, charts, formats
-from exactlog.http.console.dead_letters import dead_letter_in
 from exactlog.http.console.rights import Rights
 from exactlog.http.console.topic_settings import in_words
 from exactlog.http.exchange import Exchange, convert
 from exactlog.http.models import Input, Limit, Name, ShortText, TopicName
+from exactlog.http.operations.letter_index import dead_letter_in
 from exactlog.http.problems import ProblemError, invalid
 
 ROWS: Final = 50

@@ -1,5 +1,6 @@
 """The pages that list, describe, create, configure and delete topics."""
 
+import re
 from asyncio.tasks import sleep
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
@@ -35,7 +36,7 @@ from exactlog.http.console.rendering import (
     sort_rows,
     topic_name,
 )
-from exactlog.http.console.topic_settings import RETENTION_CHOICES_MS, settings_of
+from exactlog.http.console.topic_settings import RETENTION_CHOICES_MS, in_words, settings_of
 from exactlog.http.exchange import Exchange, Handler
 from exactlog.http.models import (
     Count,
@@ -85,7 +86,7 @@ class _SettingQuery(Input, frozen=True):
     key: Name
     value: ShortText = ""
     action: Literal["set", "restore"] | None = None
-    changed: bool = False
+    changed: Literal["value", "losses"] | None = None
 
 
 class _Confirmation(Input, frozen=True, kw_only=True):
@@ -244,10 +245,20 @@ async def _edit_setting(exchange: Exchange) -> Response:
         can_delete=any(part in wanted for part in _DELETING_KEYS),
         is_retention=wanted in RETENTION_KEYS,
         forecast=forecast,
+        previewed=_in_units(wanted, query.value) if query.action == "set" else "the default",
         room=describe_room(forecast) if forecast else [],
         losses=_largest_first(forecast) if forecast else [],
         losers=json.encode(_losers(forecast) if forecast else (), order="sorted").decode(),
     )
+
+
+def _in_units(key: str, text: str) -> str:
+    """Return a typed value as the broker will understand it, because `7` alone does not say milliseconds."""
+    number = setting_in_units(key, text).strip()
+    words = in_words(number, key) if re.fullmatch("-?[0-9]{1,19}", number) else ""
+    if number == "0":
+        words = "0 milliseconds" if key.endswith(".ms") else "0 B"
+    return words or text
 
 
 def _largest_first(forecast: DeletionForecast) -> list[str]:
@@ -282,10 +293,10 @@ async def _change_setting(exchange: Exchange) -> Response:
             raise invalid(parsed.reason, parsed.hint)
         preview = partial(redirect, exchange, f"/topics/{name}/setting", key=query.key, action=form.action)
         if query.action is None or changes != _changes(query.key, query.action, query.value):
-            return preview(value=form.value)
+            return preview(value=form.value, changed="value" if query.action == form.action else None)
         forecast = await forecast_retention(await caller.client(), name, changes)
         if not _losers(forecast) <= _names_in(form.losers):
-            return preview(value=form.value, changed="true")
+            return preview(value=form.value, changed="losses")
     await topics.change_topic(caller, name, TopicChange(config=dict(changes)))
     return redirect(exchange, f"/topics/{name}/details", changed="true")
 

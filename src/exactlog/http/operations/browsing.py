@@ -96,11 +96,13 @@ async def browse(
     states: frozenset[State] | None = None,
     bytes_max: int = limits.RECORD_BYTES_PER_READ_MAX,
     stored_key: bytes | None = None,
+    search_s: float | None = None,
 ) -> TopicPage:
     """Return the first page of a selection, or the page at a cursor.
 
     The first page begins at `offset` in each partition, if that is given. `states` overrides those that the isolation
-    level selects. `stored_key` selects a key by its bytes, which the cursor does not remember.
+    level selects. `stored_key` selects a key by its bytes, which the cursor does not remember. `search_s` replaces the
+    usual time limit.
     """
     selection = start if isinstance(start, Selection) else start.selection
     if isinstance(start, Cursor) and start.topic != name:
@@ -120,7 +122,9 @@ async def browse(
         for index, reader in enumerate(readers):
             await reader.seek(None if isinstance(start, Selection) else start.position(index), offset)
         unread = sum(reader.remaining for reader in readers)
-        found, is_cut_short = await _merge(readers, pacer, caller.hold, limit=limit, bytes_max=bytes_max)
+        found, is_cut_short = await _merge(
+            readers, pacer, caller.hold, limit=limit, bytes_max=bytes_max, search_s=search_s
+        )
     positions = []
     for reader in readers:
         await pacer.pause()
@@ -146,7 +150,7 @@ async def _logs(caller: Caller, name: str, partition: int | None) -> list[Partit
 
 
 async def _merge(
-    readers: list[_PartitionReader], pacer: Pacer, hold: Hold, *, limit: int, bytes_max: int
+    readers: list[_PartitionReader], pacer: Pacer, hold: Hold, *, limit: int, bytes_max: int, search_s: float | None
 ) -> tuple[list[tuple[int, Found]], bool]:
     """Return the next matches of all partitions, and whether a limit of the search ended it."""
     heap = []
@@ -156,7 +160,7 @@ async def _merge(
             heap.append((reader.rank(), index))
     heapq.heapify(heap)
     found: list[tuple[int, Found]] = []
-    deadline = monotonic() + limits.SEARCH_S_MAX
+    deadline = monotonic() + (search_s or limits.SEARCH_S_MAX)
     page_bytes = held_bytes = 0
     has_advanced = False  # a page that ended before this would return its own cursor, and paging would never end
     while heap and len(found) < limit and page_bytes < bytes_max:

@@ -19,19 +19,48 @@ document.addEventListener("htmx:before:swap", (event) => {
   if (isReading()) event.preventDefault();
 });
 
-// A rejected form is the response to a POST, for which Back would show the browser's error. This turns it into a GET.
-if ("posted" in document.body.dataset) history.replaceState(null, "", location.href);
+// On a phone, the navigation is one line that scrolls.
+const currentTab = document.querySelector(".top nav [aria-current]");
+if (currentTab) {
+  const [tab, line] = [currentTab, currentTab.parentElement].map((each) => each.getBoundingClientRect());
+  currentTab.parentElement.scrollLeft += tab.left - line.left - (line.width - tab.width) / 2;
+}
+
+// A notice such as "Nothing was reset" describes one submission, so Back must not show it again.
+const once = document.querySelector("[data-once]");
+if (once) {
+  const address = new URL(location.href);
+  address.searchParams.delete(once.dataset.once);
+  history.replaceState(history.state, "", address);
+  window.addEventListener("pagehide", () => once.remove());
+}
+
+const remember = (facts) => history.replaceState({ ...history.state, ...facts }, "");
+if (performance.getEntriesByType("navigation")[0].type !== "back_forward") history.replaceState(null, "");
+
+// A rejected form is the response to a POST, for which Back would show the browser's error. Replacing the history entry
+// turns it into a GET. That loads an empty form, so the entry also keeps what was typed.
+const form = document.querySelector("form[method=post]");
+if (form && ("posted" in document.body.dataset || history.state?.fields)) {
+  const controls = [...form.querySelectorAll("input[name]:not([type=hidden]), textarea[name], select[name]")];
+  const property = (control) => (control.type === "checkbox" ? "checked" : "value");
+  const saved = history.state?.fields ?? {};
+  for (const control of controls) if (control.name in saved) control[property(control)] = saved[control.name];
+  form.closest("details")?.setAttribute("open", "");
+  const save = () => remember({ fields: Object.fromEntries(controls.map((each) => [each.name, each[property(each)]])) });
+  for (const type of ["change", "submit"]) form.addEventListener(type, save);
+  save();
+} else if ("posted" in document.body.dataset) remember({});
 
 // After Back, a browser restores a form's text, but loads the page again and so gets a new token. That would write the
 // record twice, for example after a lost response. So the history entry keeps the token with which it was submitted.
 const submitted = document.getElementById("submitted");
 if (submitted) {
   const token = submitted.parentElement.querySelector("[name=form_token]");
-  token.form.addEventListener("submit", () => history.replaceState({ token: token.value }, ""));
-  if (performance.getEntriesByType("navigation")[0].type !== "back_forward") history.replaceState(null, "");
+  token.form.addEventListener("submit", () => remember({ token: token.value }));
   window.addEventListener("pageshow", () => {
-    submitted.hidden = !history.state;
-    if (history.state) token.value = history.state.token;
+    submitted.hidden = !history.state?.token;
+    if (history.state?.token) token.value = history.state.token;
   });
 }
 
