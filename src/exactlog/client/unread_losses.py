@@ -205,6 +205,7 @@ class _Counter:
         self._stable_ends = stable_ends
         self._offsets_left = _FETCHED_OFFSETS_MAX
         self._bytes_left = _FETCHED_BYTES_MAX
+        self._counted: dict[tuple[tuple[TopicPartition, int, int], ...], int] = {}  # Many groups share a position.
 
     async def count(self, starts: _Offsets, ends: _Offsets) -> tuple[int, bool]:
         """Return the number of records in these ranges, and whether it is exact. If not, it counts their offsets."""
@@ -212,6 +213,9 @@ class _Counter:
         offset_count = sum(ends[key] - start for key, start in wanted.items())
         if not offset_count:
             return 0, True
+        ranges = tuple((key, start, ends[key]) for key, start in wanted.items())
+        if ranges in self._counted:
+            return self._counted[ranges], True
         is_open = any(ends[key] > self._stable_ends[key] for key in wanted)  # A fetch would wait for the transaction.
         if is_open or offset_count > self._offsets_left or self._bytes_left < 0:
             return offset_count, False
@@ -226,4 +230,5 @@ class _Counter:
         except ExactlogError:  # The user need not be allowed to read the topic.
             self._offsets_left = 0
             return offset_count, False
+        self._counted[ranges] = count
         return count, True
