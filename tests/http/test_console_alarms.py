@@ -11,6 +11,7 @@ from confluent_kafka import TopicPartition as Position
 from confluent_kafka.admin import AdminClient
 
 from exactlog.cli.main import main
+from exactlog.cli.unread import count_lost
 from exactlog.client import TopicPartition
 from exactlog.eos import Processor
 from exactlog.http.console import group_alarms
@@ -245,6 +246,15 @@ def test_export_behind_an_archive_stops_nothing_and_has_lost_records_only_after_
             assert pool.submit(main, command).result() == 0
         return capsys.readouterr().err
 
+    def commands_see_loss():
+        positions = {TopicPartition("usage", 0): 0}
+        lost = with_client(
+            broker.bootstrap_servers, lambda client: count_lost(client, "exactlog-reader-lake", positions)
+        )
+        with ThreadPoolExecutor(1) as pool:
+            pool.submit(main, ["-b", broker.bootstrap_servers, "doctor"]).result()
+        return any(lost.values()), "unread records of" in capsys.readouterr().out
+
     for _ in range(3):
         broker.produce("usage", "tea")
     commit_offset(broker, "exactlog-reader-lake", "usage", 0)
@@ -253,10 +263,12 @@ def test_export_behind_an_archive_stops_nothing_and_has_lost_records_only_after_
     assert alarms(http) == {}
     assert "records lost" not in text_of(http, "/groups")
     assert broker.metrics()["exactlog_groups_with_recent_loss"] == 0
+    assert commands_see_loss() == (False, False)
 
     assert "Group exactlog-reader-lake loses 1 unread record." in trim("--to", "3")
     assert alarms(http) == {"exactlog-reader-lake": "records lost"}
     wait_until(lambda: broker.metrics()["exactlog_groups_with_recent_loss"] == 1)
+    assert commands_see_loss() == (True, True)
 
 
 def test_old_offset_in_a_topic_that_a_group_has_left_raises_no_alarm(broker, http):

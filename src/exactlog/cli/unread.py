@@ -3,6 +3,7 @@
 import logging
 from collections import Counter, defaultdict
 from collections.abc import Mapping
+from contextlib import suppress
 from itertools import groupby
 from typing import Final, TypeAlias
 
@@ -10,7 +11,9 @@ from msgspec import Struct
 
 from exactlog.cli.arguments.offsets import starts_of
 from exactlog.client.ports import Client, IsolationLevel
-from exactlog.core.model.errors import ExactlogError
+from exactlog.core.backup.known_archives_format import are_archived
+from exactlog.core.group.limits import is_lag_report
+from exactlog.core.model.errors import ExactlogError, KafkaError
 from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.core.record.control_record_format import decode_marker
 
@@ -57,11 +60,19 @@ async def count_unread(
     return unread
 
 
-async def count_lost(client: Client, positions: Mapping[TopicPartition, Offset]) -> dict[TopicPartition, int]:
+async def count_lost(
+    client: Client, group_id: str, positions: Mapping[TopicPartition, Offset]
+) -> dict[TopicPartition, int]:
     """Count the offsets that were deleted unread, for each position that is below its log start."""
     oldest = await starts_of(client, positions)
     histories = await client.describe_histories([each for each in positions if positions[each] < oldest[each]])
-    return {each: history.count_lost(positions[each]) for each, history in histories.items()}
+    lost = {each: history.count_lost(positions[each]) for each, history in histories.items()}
+    if lost and is_lag_report(group_id):  # A stream or an export continues through the archives.
+        with suppress(KafkaError):  # Only a user who may read the topic learns of them.
+            for each, known in (await client.describe_archives(list(lost))).items():
+                if are_archived(range(positions[each], positions[each] + lost[each]), known or ()):
+                    lost[each] = 0
+    return lost
 
 
 async def _count_in_topic(

@@ -6,13 +6,12 @@ The check follows each deletion. A periodic one would miss a running consumer, w
 import asyncio
 import logging
 from asyncio.tasks import sleep
-from contextlib import suppress
 from functools import partial
 from typing import Final
 
 from exactlog.broker.coordinator.shards import Shards
 from exactlog.concurrency.held_tasks import start_task
-from exactlog.core.backup.known_archives_format import archive_group, known_archives
+from exactlog.core.backup.known_archives_format import archive_group, are_archived, known_archives
 from exactlog.core.group.activity import LONG_IDLE_MS
 from exactlog.core.group.limits import is_lag_report
 from exactlog.core.group.requests import CommittedOffset
@@ -59,12 +58,10 @@ class GroupLosses:
             runner = self._shards.find(name := archive_group(topic_id, number))
             return None if runner is None else runner.machine.offsets(name).get(key)
 
-        position = offsets.start
-        if is_lag_report(group_id):
-            with suppress(DecodeError):  # The reader reports an invalid record of the archives itself.
-                for each in sorted(known_archives(committed), key=lambda each: each.start_offset):
-                    position = each.end_offset if position in each.offsets else position
-        return position >= offsets.stop
+        try:
+            return is_lag_report(group_id) and are_archived(offsets, known_archives(committed))
+        except DecodeError:  # The reader cannot continue then, and reports the error itself.
+            return False
 
     def _on_published(self, partition: PartitionLog, end_before: int, _error: ErrorCode) -> None:
         deleted = range(end_before, partition.table.deleted_records_end)

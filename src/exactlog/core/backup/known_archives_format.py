@@ -8,7 +8,7 @@ metadata. Groups need no new permission, can be written on a full disk, and go b
 entry never names offsets that a restored log has given to other records. See docs/formats/backup_format.md.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from itertools import count
 from typing import Final, Protocol
 
@@ -74,6 +74,14 @@ def known_archives(committed: Callable[[int], Committed | None]) -> list[KnownAr
     if claim is not None and claim.metadata and not claim.metadata.startswith(CLAIM_MARK):
         known.append(KnownArchive(url=claimant(claim)[1], end_offset=claim.offset))
     return known
+
+
+def are_archived(offsets: range, known: Iterable[KnownArchive]) -> bool:
+    """Return whether the archives together have all of these offsets."""
+    position = offsets.start
+    for each in sorted(known, key=lambda each: each.start_offset):
+        position = each.end_offset if position in each.offsets else position
+    return position >= offsets.stop
 
 
 def encode_known(known: KnownArchive | list[KnownArchive]) -> str:
