@@ -224,7 +224,7 @@ def fill_and_free(disk, *, keeps_history):
         wait_until(lambda: shutil.disk_usage(disk).free > 60 * MIB)
         wait_until(lambda: write(address, ["clicks"]) == {"OK"})
         if keeps_history:
-            assert verify_backup(disk.parent / "history" / "clicks" / "2026-10").records == stored > 0
+            assert verify_backup(disk.parent / "history" / "clicks").records == stored > 0
         assert "has room again" in log.read_text().rpartition("Ctrl-C")[2]
         assert "No space left" not in log.read_text()
     finally:
