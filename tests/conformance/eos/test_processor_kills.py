@@ -22,12 +22,12 @@ from exactlog.eos import Processor
 
 address, group, name, follow, argument = sys.argv[1:]
 
-def bill(order, transaction):
-    transaction.send(f"{group}-invoices", order.value())
-    if follow and order.offset() % 20 == 0:
+def bill(order: dict, transaction):
+    transaction.send(f"{group}-invoices", order)
+    if follow and int(order["n"]) // 6 % 20 == 0:
         time.sleep(0.02)  # the backlog must outlast the kills
 
-def bill_all(orders, transaction):
+def bill_all(orders: list[dict], transaction):
     for order in orders:
         bill(order, transaction)
 
@@ -41,7 +41,7 @@ Processor({"bootstrap.servers": address}, **options).run(follow=bool(follow))
 def test_each_order_is_billed_once_through_kills_and_rebalances(bootstrap, judge, argument):
     group = judge.create_topic(f"orders-{uuid.uuid4().hex}", PARTITIONS)
     judge.create_topic(f"{group}-invoices", PARTITIONS)
-    orders = [b"%06d" % number for number in range(ORDER_COUNT)]
+    orders = [b'{"n":"%06d"}' % number for number in range(ORDER_COUNT)]
     judge.fill(group, orders, partitions=PARTITIONS)
 
     observer = Consumer({"bootstrap.servers": bootstrap, "group.id": group, "isolation.level": "read_uncommitted"})

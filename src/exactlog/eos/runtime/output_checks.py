@@ -111,9 +111,10 @@ class OutputValidator:
             return "it is compacted, and the record has no key"
         if timestamp_ms and not -rules.past_ms_max <= index(timestamp_ms) - self._now_ms() <= rules.future_ms_max:
             return f"it does not accept the timestamp {timestamp_ms}"
-        size = len(_encoded(value)) + len(_encoded(key))
+        size = len(value if type(value) is bytes else _encoded(value))
+        size += len(key if type(key) is bytes else _encoded(key))
         framing = _FRAMING_BYTES_MAX
-        for header in cast("Sequence[object]", headers or ()):
+        for header in cast("Sequence[object]", headers) if headers else ():
             if not isinstance(header, tuple) or not isinstance(header[0], str | bytes):
                 return "each header must be a tuple of a name and a value"
             name, content = header

@@ -93,3 +93,15 @@ def test_series_limit_rejects_new_labels_and_keeps_existing_series(monkeypatch):
         registry.counter("by_peer_total", "By peer.", {"peer": "c"})
     registry.counter("by_peer_total", "By peer.", {"peer": "a"}).inc()
     assert registry.snapshot()['by_peer_total{peer="a"}'] == 1
+
+
+def test_histogram_counts_many_values_as_it_counts_each():
+    values = [5, 0.5, 1, 11, 10, 1, 0, 99]
+    each, together = metrics.Histogram([1, 2, 10]), metrics.Histogram([1, 2, 10])
+    for value in values:
+        each.observe(value)
+
+    together.observe_all(values)
+    together.observe_all([])
+
+    assert (together.cumulative_counts(), together.sum) == (each.cumulative_counts(), each.sum) == ([4, 4, 6, 8], 127.5)

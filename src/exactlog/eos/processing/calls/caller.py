@@ -127,8 +127,7 @@ class HandlerCaller:
 
     def _observe(self, histogram: Histogram, durations_s: list[float]) -> None:
         with self._metrics_lock:
-            for each in durations_s:
-                histogram.observe(each)
+            histogram.observe_all(durations_s)
 
     def _to_show(self, record: Record, headers: list[Header]) -> Record | None:
         """Return what the handler gets for a record with headers, or None if it is a copy for another group or pass."""

@@ -75,8 +75,11 @@ class Assignment:
 
     # --- receiving ----------------------------------------------------------------------------------------------------
 
-    def poll(self, timeout_s: float, messages_max: int) -> Iterator[PendingRecord]:
+    def poll(self, timeout_s: float, messages_max: int, *, run_bytes_max: int = 0) -> Iterator[PendingRecord]:  # noqa: C901
         """Add the records that have arrived to their partitions, and yield those that have no delay.
+
+        With `run_bytes_max`, a partition's consecutive records join the run of their first one, which alone is yielded.
+        The polls then end once the values have that size.
 
         Each poll takes one message, because `consume` can return records from both sides of a rebalance.
 
@@ -87,6 +90,9 @@ class Assignment:
         poll = self._consumer.poll
         partitions = self.partitions
         ranks = self._ranks
+        running: PartitionState | None = None  # a rebalance replaces the state, and so ends its run
+        rest: list[Record] = []
+        size_bytes = 0
         self.is_caught_up = False
         for _ in range(messages_max):
             if (record := poll(timeout_s)) is None:
@@ -102,14 +108,22 @@ class Assignment:
                 if (offset := record.offset()) <= partition.last_polled_offset:
                     continue
                 partition.last_polled_offset = offset
-                if partition.delay_ms is not None:
+                if partition is running:
+                    rest.append(record)
+                elif partition.delay_ms is not None:
                     self._keep_waiting(partition, record)
                     continue
-                pending = PendingRecord(record, partition, next(ranks))
-                partition.unhandled.append(pending)
-                if partition.is_held:
-                    self.pause(partition)  # not earlier, because a pause discards the records that were fetched ahead
-                yield pending
+                else:
+                    pending = PendingRecord(record, partition, next(ranks))
+                    if run_bytes_max:
+                        running = partition
+                        pending.rest = rest = []
+                    partition.unhandled.append(pending)
+                    if partition.is_held:
+                        self.pause(partition)  # not earlier, because a pause discards the records fetched ahead
+                    yield pending
+                if run_bytes_max and (size_bytes := size_bytes + len(record)) >= run_bytes_max:
+                    return
 
     def admit(self, partition: PartitionState, is_released: Callable[[Record], bool]) -> list[PendingRecord]:
         """Make a delayed partition's first records ready if they are released, and return them."""

@@ -1,6 +1,8 @@
 """Feeds a handler that has one call at a time. A record that waits for a retry holds its whole partition."""
 
 from collections.abc import Sequence
+from itertools import groupby
+from operator import itemgetter
 from time import monotonic
 from typing import Protocol
 
@@ -8,7 +10,7 @@ from exactlog.eos.processing.batch import BATCH_BYTES_MAX, Handled
 from exactlog.eos.processing.group.clients import POLL_S
 from exactlog.eos.processing.input.assignment import Assignment
 from exactlog.eos.processing.input.partition import PendingRecord
-from exactlog.eos.processing.records import RecordList
+from exactlog.eos.processing.records import Record, RecordList
 
 
 class Inbox(Protocol):
@@ -18,7 +20,7 @@ class Inbox(Protocol):
         """Poll at least once, and until a batch is ready or the consumer has no further record."""
 
     def ready(self, count: int) -> list[PendingRecord]:
-        """Return the next records in order. They begin with the first unhandled record of their partition."""
+        """Return the next records or runs in order. They begin with the first unhandled record of their partition."""
 
     def note_failure(self, seconds: float) -> None:
         """Call this when a record is held for a retry, with the duration of the calls that ended in its failure."""
@@ -40,13 +42,11 @@ class FetchOrder:
             if not partition.is_held and not partition.retries:
                 assignment.resume(partition)
         release_due(assignment)
-        ready = assignment.ready()
-        size_bytes = sum(len(each.record) for each in ready)
-        room = records_max - len(ready) if size_bytes < BATCH_BYTES_MAX else 0
-        for pending in assignment.poll(0 if ready else POLL_S, max(room, 1)):
-            size_bytes += len(pending.record)
-            if size_bytes >= BATCH_BYTES_MAX:
-                return
+        ready = records_in(assignment.ready(), records_max)
+        room_bytes = BATCH_BYTES_MAX - sum(map(len, ready))
+        room = records_max - len(ready) if room_bytes > 0 else 0
+        for _ in assignment.poll(0 if ready else POLL_S, max(room, 1), run_bytes_max=max(room_bytes, 1)):
+            pass
 
     def ready(self, count: int) -> list[PendingRecord]:
         return self._find_ready()[:count]
@@ -57,7 +57,7 @@ class FetchOrder:
     def hold_for_database(self, first: PendingRecord, reason: str) -> None:  # noqa: ARG002  each partition has a retry
         for partition in self._assignment:
             if partition.unhandled and not partition.is_held:
-                hold_for_retry(self._assignment, partition.unhandled[0], reason)
+                hold_for_retry(self._assignment, partition.first(), reason)
 
 
 def release_due(assignment: Assignment) -> None:
@@ -66,14 +66,46 @@ def release_due(assignment: Assignment) -> None:
             assignment.release(partition)
 
 
-def finish_first(assignment: Assignment, ready: Sequence[PendingRecord], handled: Sequence[Handled]) -> int:
-    """Give the first ready records the output of their calls, and return their number."""
-    count = 0
-    for record, outputs in handled:
-        pending = ready[count]
-        count += pending.partition.join(record) if type(record) is RecordList else 1
-        assignment.finish(pending, outputs)
-    return count
+def records_in(entries: Sequence[PendingRecord], count: int) -> list[Record]:
+    """Return the first records of some entries: up to `count`, or as many as there are entries."""
+    count = max(count, len(entries))
+    records: list[Record] = []
+    for each in entries:
+        records.append(each.record)
+        if each.rest:
+            records += each.rest[:count]
+            if len(records) >= count:
+                break
+    return records[:count]
+
+
+def finish_first(assignment: Assignment, handled: list[Handled], *, takes_lists: bool = False) -> int:
+    """Give the first records of their partitions the output of their calls, and return their number.
+
+    The calls for a run keep one entry. A record that was skipped gets its own, because the metrics leave it out.
+    """
+    partitions = assignment.partitions
+    start = total = 0
+    for kind, group in groupby(map(type, map(itemgetter(1), handled))):
+        stop = start + len(list(group))
+        keeps_runs = kind is list and not takes_lists
+        while start < stop:
+            record, outputs = handled[start]
+            partition = partitions[record.topic(), record.partition()]
+            pending = partition.unhandled[0]
+            if pending.rest and keeps_runs and stop - start > 1:
+                count = min(1 + len(pending.rest), stop - start)
+                calls = partition.first(count).calls = handled[start : start + count]
+                outputs = [output for _, sent in calls for output in sent]
+                start += count
+            else:
+                count = len(record.records) if type(record) is RecordList else 1
+                if pending.rest or count > 1:
+                    partition.first(count)
+                start += 1
+            total += count
+            assignment.finish(pending, outputs)
+    return total
 
 
 def hold_for_retry(assignment: Assignment, pending: PendingRecord, reason: str) -> None:

@@ -16,7 +16,7 @@ def warn_of_library_topics(sampler: TopicSampler, partitions: Iterable[Partition
     for partition in partitions:
         topic, _ = partition.key
         if partition.unhandled and sampler.wants(topic):
-            messages = (pending.record for pending in partition.unhandled)
+            messages = (each for pending in partition.unhandled for each in (pending.record, *(pending.rest or ())))
             records = (NewRecord(None, each.key(), tuple(headers_of(each) or ())) for each in messages)
             if (kind := sampler.sample(topic, records)) is not None:
                 _log.warning("%s", read_warning(topic, kind))

@@ -9,6 +9,9 @@ every record between the group's offset and the consumer's position once, in the
 A record moves only from the front of one queue to the back of the next, and leaves the front of `handled` only when
 its transaction commits. A commit stores the offset after its last record. If a record could overtake another, that
 offset would pass a record without output, and a crash would lose it.
+
+One entry may stand for a *run* of consecutive records, which saves the bookkeeping for each. A run changes no rule: it
+is split wherever its records part ways, as at a failure or at the end of a transaction.
 """
 
 from collections import deque
@@ -18,6 +21,7 @@ from msgspec import Struct
 
 from exactlog.core.log.positions import PartitionHistory, ReadPosition
 from exactlog.eos.consumer_state import PartitionKey
+from exactlog.eos.processing.batch import Handled
 from exactlog.eos.processing.input.call_order import CallOrder
 from exactlog.eos.processing.records import Record, RecordList
 from exactlog.eos.runtime.output import Output
@@ -27,13 +31,15 @@ class PendingRecord(Struct, eq=False):
     """An input record whose offset is not yet committed.
 
     Attributes:
-        record: the consumed message, a `StoredRecord`, or a `RecordList` once that has been handled.
+        record: the consumed message, a `StoredRecord`, or a `RecordList` once a list or a run has been handled.
         rank: orders the records of different partitions. Unhandled records rank by the time at which they became
             ready, and handled ones by the time at which they were handled.
         outputs: the output of its successful call, or its dead letter. It is None until then.
         rejections: how often a transaction with only this output was rejected.
         time_ms: in a merge, the time at which it is placed.
         bytes_before: in a merge, the partition's `polled_bytes` before this record.
+        rest: of an unhandled run, the records after `record`.
+        calls: of a handled run, each record with its own output.
     """
 
     record: Record
@@ -43,6 +49,8 @@ class PendingRecord(Struct, eq=False):
     rejections: int = 0
     time_ms: int = 0
     bytes_before: int = 0
+    rest: list[Record] | None = None
+    calls: list[Handled] | None = None
 
 
 @dataclass
@@ -122,14 +130,32 @@ class PartitionState:
         """Return the memory of the unhandled records in a merge."""
         return self.polled_bytes - self.unhandled[0].bytes_before if self.unhandled else 0
 
-    def join(self, joined: RecordList) -> int:
-        """Make the first unhandled record stand for a list that begins with it, and return the list's length."""
+    def first(self, count: int = 1) -> PendingRecord:
+        """Make the first unhandled entry stand for exactly this many records, and return it."""
         first = self.unhandled[0]
-        for _ in joined.records:
-            self.unhandled.popleft()
-        first.record = joined
+        if count == 1 and not first.rest:
+            return first
+        self.unhandled.popleft()
+        records, rest, rank = [first.record], first.rest, first.rank
+        while missing := count - len(records):
+            if not rest:
+                later = self.unhandled.popleft()
+                rest, rank = [later.record, *(later.rest or ())], later.rank
+            records += rest[:missing]
+            del rest[:missing]
+        if rest:
+            self.unhandled.appendleft(PendingRecord(rest.pop(0), self, rank, rest=rest))
+        first.record, first.rest = RecordList(records) if count > 1 else first.record, None
         self.unhandled.appendleft(first)
-        return len(joined.records)
+        return first
+
+    def split_handled_runs(self) -> None:
+        """Give each call its own entry, so that a transaction can end after any of them."""
+        for _ in range(len(self.handled)):
+            if (pending := self.handled.popleft()).calls is None:
+                self.handled.append(pending)
+            else:
+                self.handled += [PendingRecord(record, self, pending.rank, sent) for record, sent in pending.calls]
 
     def retry_of(self, pending: PendingRecord) -> Retry:
         return self.retries.setdefault(pending, Retry())

@@ -64,7 +64,7 @@ class RefillDispatcher:
                 continue
             batch = takewhile(lambda each: not self._is_skipped(each), ready)
             handled, error, _ = self._sql.handle([each.record for each in batch], BATCH_DURATION_S_MAX)
-            count = inbox.finish_first(self._assignment, ready, handled)
+            count = inbox.finish_first(self._assignment, handled)
             if handled:
                 self._failures.clear()
                 self._job.waits.stall.note_progress()
@@ -126,5 +126,5 @@ class RefillDispatcher:
     def _skip(self, records: list[PendingRecord]) -> None:
         skipped: list[Handled] = [(each.record, []) for each in records]
         self._sql.progress.save(self._sql.progress.after(skipped))
-        inbox.finish_first(self._assignment, records, skipped)
+        inbox.finish_first(self._assignment, skipped)
         self._job.waits.stall.note_progress()
