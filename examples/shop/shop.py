@@ -1,84 +1,92 @@
 """A shop that cancels an order if it is not paid within 30 minutes, and retries a failed charge later.
 
 The checkout writes each order to `orders`, and a request to `charges` when its customer pays. Both have the order's id
-as their key. Create those topics, `payments` and `timeouts`. Then start the two services, with
-`python shop.py HOST:PORT books` and `python shop.py HOST:PORT pay`. Run the tests with `pytest` in this directory.
+as their key. Create those topics, `payments` and `timeouts`, and the table with `python shop.py`. Then start both
+services with `exactlog run shop`. Run the tests with `pytest` in this directory.
 """
 
 import logging
 import os
 import sqlite3
-import sys
 from contextlib import closing
-from typing import TYPE_CHECKING
-
-from confluent_kafka import Message
+from dataclasses import dataclass
+from typing import Any
 
 from exactlog.eos import Processor, ProcessorTransaction
-
-if TYPE_CHECKING:
-    from exactlog.testing import MovableClock
 
 TIMEOUT_S = float(os.environ.get("SHOP_TIMEOUT_S", "1800"))
 RETRY_DELAYS_S = [float(each) for each in os.environ.get("SHOP_RETRY_DELAYS_S", "10,60,600").split(",")]
 CREATE_ORDERS = "CREATE TABLE IF NOT EXISTS orders (id TEXT PRIMARY KEY, state TEXT, deadline INTEGER, paid_at INTEGER)"
 
 
-def book(record: Message, transaction: ProcessorTransaction) -> None:
-    """Apply an order, its payment or its timeout. After downtime, the payment can come before the order."""
-    order, at, db = record.key().decode(), record.timestamp()[1], transaction.db
-    row = db.execute("SELECT state, deadline, paid_at FROM orders WHERE id = ?", [order]).fetchone()
-    state, deadline, paid_at = before = row or ("open", None, None)
-    if record.topic() == "orders":
-        deadline = at + TIMEOUT_S * 1000
-        transaction.send("timeouts", key=order)
-    elif record.topic() == "payments":
-        paid_at = at
-    elif state == "open":
+@dataclass
+class Order:
+    item: str
+    at_ms: int
+
+
+@dataclass
+class Charge:
+    cents: int
+    at_ms: int
+
+
+def place(order: Order, transaction: ProcessorTransaction) -> None:
+    transaction.send("timeouts", key=transaction.record.key())
+    book(transaction, deadline=order.at_ms + round(TIMEOUT_S * 1000))
+
+
+def settle(payment: Charge, transaction: ProcessorTransaction) -> None:
+    book(transaction, paid_at=payment.at_ms)
+
+
+def expire(_timeout: object, transaction: ProcessorTransaction) -> None:
+    book(transaction, is_expired=True)
+
+
+def book(transaction: ProcessorTransaction, *, deadline: int = 0, paid_at: int = 0, is_expired: bool = False) -> None:
+    """Add a fact to an order. After downtime, the payment can come before the order."""
+    order, db = (transaction.record.key() or b"").decode(), transaction.db
+    row = db.execute("SELECT state, deadline, paid_at FROM orders WHERE id = ?", [order]).fetchone() or ("open", 0, 0)
+    state, deadline, paid_at = row[0], deadline or row[1], paid_at or row[2]
+    # A late payment can also come before the timeout, so its own time decides. A refill then decides the same.
+    if deadline and paid_at:
+        state = "paid" if paid_at <= deadline else "refunded"
+    elif is_expired:
         state = "cancelled"
-    # A late payment can also come before the timeout, so its timestamp decides. A refill then decides the same.
-    if deadline and paid_at and state != "paid":
-        state = "paid" if state == "open" and paid_at <= deadline else "refunded"
     db.execute("REPLACE INTO orders VALUES (?, ?, ?, ?)", [order, state, deadline, paid_at])
-    if state != before[0]:
+    if state != row[0]:
         transaction.send("outcomes", state, key=order)
 
 
-def charge_card(cents: int, *, idempotency_key: bytes) -> None:
+def charge_card(cents: int, *, idempotency_key: bytes | None) -> None:
     """Stands for the payment provider, which must ignore a key that it has already charged."""
     logging.getLogger("provider").info("Charged %d cents for %r.", cents, idempotency_key)
 
 
-def pay(charge: Message, transaction: ProcessorTransaction) -> None:
-    charge_card(int(charge.value()), idempotency_key=charge.key())
-    transaction.send("payments", charge.value(), key=charge.key())
+def pay(charge: Charge, transaction: ProcessorTransaction) -> None:
+    charge_card(charge.cents, idempotency_key=transaction.record.key())
+    transaction.send("payments", charge, key=transaction.record.key())
 
 
-def books(broker: str, *, clock: "MovableClock | None" = None) -> Processor:
+def create_tables() -> None:
     with closing(sqlite3.connect("shop.db")) as setup:
         setup.execute(CREATE_ORDERS)
+
+
+def create_books(config: dict[str, Any] | None = None, **options: Any) -> Processor:  # noqa: ANN401  passed on
     return Processor(
-        broker,
+        config,
         group="books",
-        topics=["orders", "payments", "timeouts"],
+        handle={"orders": place, "payments": settle, "timeouts": expire},
         delays_s={"timeouts": TIMEOUT_S},
-        handle=book,
         database="sqlite:///shop.db",
-        clock=clock,
+        **options,
     )
 
 
-def payer(broker: str, *, clock: "MovableClock | None" = None) -> Processor:
-    return Processor(
-        broker,
-        group="pay",
-        topics=["charges"],
-        retry_delays_s=RETRY_DELAYS_S,
-        handle=pay,
-        dead_letter_topic="pay.failed",
-        clock=clock,
-    )
-
+books = create_books()
+payer = Processor(group="pay", handle={"charges": pay}, retry_delays_s=RETRY_DELAYS_S, dead_letter_topic="pay.failed")
 
 if __name__ == "__main__":
-    {"books": books, "pay": payer}[sys.argv[2]](sys.argv[1]).run()
+    create_tables()

@@ -2,6 +2,7 @@ import shutil
 import sqlite3
 import sys
 from contextlib import closing
+from pathlib import Path
 
 import pytest
 import shop
@@ -12,6 +13,7 @@ MINUTE_MS = 60_000
 @pytest.fixture(autouse=True)
 def folder(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
+    shop.create_tables()
 
 
 @pytest.fixture
@@ -25,8 +27,12 @@ def create_topics(broker):
         broker.create_topic(topic)
 
 
-def run(service, broker, **options):
-    service(broker.bootstrap_servers, clock=broker.clock).run(follow=False, **options)
+def order(broker, key):
+    broker.produce("orders", shop.Order("tea", at_ms=broker.clock.now_ms()), key=key)
+
+
+def charge(broker, key, topic="payments"):
+    broker.produce(topic, shop.Charge(300, at_ms=broker.clock.now_ms()), key=key)
 
 
 def outcomes(broker):
@@ -39,42 +45,42 @@ def states():
 
 
 def test_unpaid_order_is_cancelled_after_half_an_hour(broker):
-    broker.produce("orders", "tea", key="a")
-    run(shop.books, broker)
+    order(broker, "a")
+    broker.run(shop.books)
 
     broker.clock.advance_ms(25 * MINUTE_MS)
-    run(shop.books, broker)
+    broker.run(shop.books)
     assert outcomes(broker) == []
 
     broker.clock.advance_ms(5 * MINUTE_MS)
-    run(shop.books, broker)
+    broker.run(shop.books)
     assert outcomes(broker) == [("a", "cancelled")]
 
 
 def test_downtime_and_a_refill_decide_by_the_time_of_the_payment(broker):
-    run(shop.books, broker)
+    broker.run(shop.books)
     shutil.copy("shop.db", "backup.db")
-    for order in ("in-time", "late", "never"):
-        broker.produce("orders", "tea", key=order)
-    run(shop.books, broker)
-    for order in ("in-time", "late"):
+    for key in ("in-time", "late", "never"):
+        order(broker, key)
+    broker.run(shop.books)
+    for key in ("in-time", "late"):
         broker.clock.advance_ms(20 * MINUTE_MS)
-        broker.produce("payments", 300, key=order)
+        charge(broker, key)
     expected = {"in-time": "paid", "late": "refunded", "never": "cancelled"}
 
-    run(shop.books, broker)
+    broker.run(shop.books)
     assert states() == expected
 
     shutil.copy("backup.db", "shop.db")
-    run(shop.books, broker, refill=True)
+    shop.create_books(broker.client_config(), clock=broker.clock).run(follow=False, refill=True)
     assert states() == expected
 
 
 def test_payment_may_be_handled_before_its_order(broker):
-    broker.produce("payments", 300, key="a")
-    run(shop.books, broker)
-    broker.produce("orders", "tea", key="a")
-    run(shop.books, broker)
+    charge(broker, "a")
+    broker.run(shop.books)
+    order(broker, "a")
+    broker.run(shop.books)
 
     assert outcomes(broker) == [("a", "paid")]
 
@@ -87,12 +93,12 @@ def test_failed_charge_is_retried_and_delays_no_other_customer(broker, monkeypat
             raise errors.pop()
 
     monkeypatch.setattr(shop, "charge_card", charge_card)
-    for order in "ab":
-        broker.produce("charges", 300, key=order)
+    for key in "ab":
+        charge(broker, key, topic="charges")
 
-    run(shop.payer, broker)
+    broker.run(shop.payer)
     broker.clock.advance_ms(10_000)
-    run(shop.payer, broker)
+    broker.run(shop.payer)
 
     assert [each.key for each in broker.records("payments")] == [b"b", b"a"]
 
@@ -100,11 +106,12 @@ def test_failed_charge_is_retried_and_delays_no_other_customer(broker, monkeypat
 def test_each_order_is_decided_once(exactlog_sweep):
     broker = exactlog_sweep.broker
     create_topics(broker)
-    broker.produce("payments", 300, key="a")
-    for order in "ab":
-        broker.produce("orders", "tea", key=order)
+    charge(broker, "a")
+    for key in "ab":
+        order(broker, key)
 
-    command = [sys.executable, shop.__file__, broker.bootstrap_servers, "books"]
-    exactlog_sweep.run(command, group="books", topics=["orders", "payments", "timeouts"], env={"SHOP_TIMEOUT_S": "0.5"})
+    command = [sys.executable, "-m", "exactlog", "run", "shop:books", "-b", broker.bootstrap_servers]
+    env = {"SHOP_TIMEOUT_S": "0.5", "PYTHONPATH": str(Path(shop.__file__).parent)}
+    exactlog_sweep.run(command, group="books", topics=["orders", "payments", "timeouts"], env=env)
 
     assert outcomes(broker) == [("a", "paid"), ("b", "cancelled")]

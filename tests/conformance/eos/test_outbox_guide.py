@@ -7,7 +7,7 @@ import subprocess
 import pytest
 from fastapi.testclient import TestClient
 
-from exactlog.eos import Processor, RecordFailedError
+from exactlog.eos import RecordFailedError
 from exactlog.monitoring import collector
 from tests.architecture.snippets import blocks
 from tests.architecture.tree import PROJECT
@@ -15,7 +15,7 @@ from tests.conformance.eos import outboxes
 from tests.conformance.eos.outboxes import Shop, on_sqlite, values
 from tests.peers.debian_programs import unpacked
 from tests.peers.gate import skip_without_peer
-from tests.support.waiting import wait_until
+from tests.support.waiting import TIMEOUT_S, wait_until
 
 url, shop, broker = outboxes.url, outboxes.shop, outboxes.broker
 
@@ -45,7 +45,7 @@ def test_timeouts_guide_judges_a_payment_by_its_own_time(
     shop, broker, tmp_path, monkeypatch, *, paid_after_s, is_worker_down, outcomes
 ):
     def run_books():
-        Processor(broker.bootstrap_servers, clock=broker.clock, **books).run(follow=False)
+        broker.run(books, timeout_s=TIMEOUT_S)
 
     monkeypatch.chdir(tmp_path)
     page = blocks((PROJECT / "docs/timeouts-and-retries.md").read_text())
