@@ -3,6 +3,7 @@
 from collections.abc import Collection
 from functools import partial
 
+from exactlog.client.arguments import check_partitions
 from exactlog.client.ports import ClientSettings
 from exactlog.client.wire.cluster import Cluster
 from exactlog.client.wire.rejections import check
@@ -27,6 +28,7 @@ async def request_archives(
     cluster: Cluster, settings: ClientSettings, names: Collection[TopicPartition]
 ) -> dict[TopicPartition, list[KnownArchive] | None]:
     """Return each partition's archives, or None if the broker does not report them."""
+    check_partitions("names", names)
     found = await all_of(
         retry(f"list the archives of {name}", partial(_attempt, cluster, name), settings) for name in names
     )

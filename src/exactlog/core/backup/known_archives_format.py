@@ -5,7 +5,7 @@
 
 Each location has a group of its own, because a job that names a new location every day would outgrow one offset's
 metadata. Groups need no new permission, can be written on a full disk, and go back with the log in a restore. So an
-entry never names offsets that a restored log has given to other records. See docs/formats/backup_format.md.
+entry never names offsets that a restored log has given to other records.
 """
 
 from collections.abc import Callable, Iterable

@@ -7,7 +7,7 @@
 exactlog adds tagged fields (KIP-482) to the response, which other clients skip. They report what trimming,
 compaction and a restore have removed. `core.log.positions.PartitionHistory` describes them.
 Another pair of tagged fields requests and returns the commit spans of offsets (docs/formats/commit_spans.md).
-A third pair does so for the archives of a partition (docs/formats/backup_format.md).
+A third pair does so for the archives of a partition (docs/formats/known_archives_format.md).
 """
 
 from typing import Annotated, Final
