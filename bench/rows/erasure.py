@@ -27,7 +27,7 @@ _erased = count(0, _STRIDE)
 
 def _fill(session: Session, data: Path, mib: int) -> None:
     with new_broker(session, *UNSYNCED, data=data) as broker:
-        create_topic(broker.address, "usage", partitions=4)
+        create_topic(broker.address, "usage")
         producer = Producer({**client_settings(broker.address), "linger.ms": 20})
         value = b"v" * RECORD_BYTES
         for number in range(mib * KIB * KIB // RECORD_BYTES):
