@@ -123,11 +123,11 @@ class MarkedLog:
     def commit(self, mark: Mark, outputs: Sequence[Output]) -> int:
         """Commit records with their mark, and return its offset. An `AbortedError` is due to the records."""
         producer = self.producer
-        reports, offsets = producer.reports, []
+        reports, offsets = producer.reports, list[int]()
 
         def on_delivery(error: KafkaError | None, record: Any) -> None:  # noqa: ANN401  a Message
             reports.on_delivery(error, record)
-            offsets.append(record.offset())
+            offsets.append(-1 if record.offset() is None else record.offset())
 
         last_ms = max(map(itemgetter(4), outputs)) if outputs else self.next_ms()
         producer.begin()
@@ -139,7 +139,7 @@ class MarkedLog:
                 raise KafkaException(reports.undelivered[1])
         except KafkaException as failure:
             raise self._explained(failure.args[0], outputs) from failure
-        if not offsets or offsets[0] is None or not self._is_next(offsets[0]):
+        if not offsets or not self._is_next(offsets[0]):
             raise RestartNeededError(f"the mark was not acknowledged as the next one in {self._topic}")
         self._wait_until(last_ms)
         self._last_ms = last_ms
