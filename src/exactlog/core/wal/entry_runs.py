@@ -77,28 +77,57 @@ def decode_runs(cursor: RecordCursor, base_offset: int, _timestamp: int, _append
 
 
 def _take_successors(cursor: RecordCursor, payloads: list[bytes]) -> bool:
-    """Advance past the records that continue the current one, and return whether another record follows them.
-
-    Their keys differ only in the lowest byte of the sequence. A carry ends the run, because no byte is 256.
-    """
+    """Advance past the records that continue the current one, and return whether another record follows them."""
     if cursor.key_length != KEY_BYTES or cursor.index + 1 == cursor.count:
         return cursor.advance()
-    content, key = cursor.content, cursor.key_start
-    prefix = content[key : key + _LOWEST_BYTE]
-    lowest: i64 = content[key + _LOWEST_BYTE]
+    content, first_key = cursor.content, cursor.key_start
+    prefix = content[first_key : first_key + _LOWEST_BYTE]
+    lowest: i64 = content[first_key + _LOWEST_BYTE]
     offset_delta = cursor.offset_delta
     while cursor.advance():
         lowest += 1
         offset_delta += 1
-        key, value = cursor.key_start, cursor.value_start
+        value = cursor.value_start
         if cursor.offset_delta != offset_delta or cursor.key_length != KEY_BYTES or cursor.value_length < 1:
             return True
-        if content[key + _LOWEST_BYTE] != lowest or content[key + KEY_BYTES - 1] != KEY_VERSION:
-            return True
-        if content[value] != VALUE_VERSION or content[key : key + _LOWEST_BYTE] != prefix:
+        if content[value] != VALUE_VERSION or not _has_key(content, cursor.key_start, prefix, lowest):
             return True
         payloads.append(content[value + 1 : value + cursor.value_length])
     return False
+
+
+def _has_key(content: bytes, start: i64, prefix: bytes, lowest: i64) -> bool:
+    """Return whether the key at `start` has this prefix, and this lowest byte of the sequence.
+
+    The keys of a run differ only in that byte. A carry ends the run, because no byte is 256.
+    """
+    if content[start + _LOWEST_BYTE] != lowest or content[start + KEY_BYTES - 1] != KEY_VERSION:
+        return False
+    return content[start : start + _LOWEST_BYTE] == prefix
+
+
+def join_runs(records: Sequence[KeyedRecord]) -> list[EntryRun]:
+    """Extend each run by those that continue it. Lone writes need this, because each has its own batch."""
+    joined: list[EntryRun] = []
+    for record in records:
+        run = as_run(record)
+        if not joined or not _extend(joined[-1], run):
+            joined.append(run)
+    return joined
+
+
+def _extend(run: EntryRun, later: EntryRun) -> bool:
+    first_key, key, value = run.key, later.key, later.value
+    count: i64 = 1 + len(run.successors)
+    if first_key is None or key is None or len(first_key) != KEY_BYTES or len(key) != KEY_BYTES:
+        return False
+    if later.offset != run.offset + int(count) or not value or value[0] != VALUE_VERSION:
+        return False
+    if not _has_key(key, 0, first_key[:_LOWEST_BYTE], count + first_key[_LOWEST_BYTE]):
+        return False
+    run.successors.append(value[1:])
+    run.successors += later.successors
+    return True
 
 
 def as_run(record: KeyedRecord) -> EntryRun:
