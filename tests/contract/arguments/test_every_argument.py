@@ -21,6 +21,7 @@ pytestmark = pytest.mark.asyncio(loop_scope="module")
 COLLECTION = re.compile(r"(?<!\[)\b(Iterable|Sequence|Collection)\[")
 TIME = re.compile(r"time_ms|since|until|timestamp_as_of|(as_of|to)_timestamp")
 NUMBER = re.compile(r".*_(ms|s|min|max|size|count|after|lines)|bytes_per_.*|limit|retries|attempts|concurrency")
+VARIADIC = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
 
 CONSTRUCTED = (
     client.ClientSettings,
@@ -137,8 +138,9 @@ def valid_arguments(function, address, folder):
     }
     valid = {}
     for name, parameter in inspect.signature(function).parameters.items():
-        is_required = parameter.default is parameter.empty and parameter.kind is not parameter.VAR_KEYWORD
-        if not is_required and name not in {"bootstrap", "handle"}:
+        is_required = parameter.default is parameter.empty and parameter.kind not in VARIADIC
+        is_needed = name in {"bootstrap", "handle"} or (function is eos.Processor and name in {"config", "topics"})
+        if not is_required and not is_needed:
             continue
         if name in by_name:
             valid[name] = by_name[name]

@@ -12,7 +12,7 @@ A list of one is just its record, so it takes the same path as with `handle=`: r
 
 from collections.abc import Callable, Sequence
 from time import monotonic
-from typing import Any, cast
+from typing import Any
 
 from exactlog.core.group.retry_format import retry_step_of
 from exactlog.eos.processing.batch import BATCH_BYTES_MAX, Handled, ProcessorTransaction
@@ -56,8 +56,9 @@ class ListCaller(HandlerCaller):
     def _call(self, record: Record, transaction: ProcessorTransaction) -> object:
         """Pass copies, because the handler may sort or clear its list."""
         del transaction.record
-        transaction.records = cast("list[Any]", list(records_of(record)))
-        return self._job.options.handle(list(transaction.records), transaction)
+        records: Sequence[Any] = records_of(record)
+        transaction.records = list(records)
+        return self._job.options.handle(list(records), transaction)
 
     def handle(
         self,
