@@ -37,13 +37,14 @@ class Billing:
         self.calls += 1
         return {"id": order["id"], "customer": order["customer"], "cents": order["quantity"] * order["unit_cents"]}
 
-    def one(self, order: Any, transaction: Any) -> None:
-        invoice = self.invoice(json.loads(order.value()))
+    def one(self, order: dict[str, Any], transaction: Any) -> None:
+        invoice = self.invoice(order)
         transaction.db.execute(_INSERT, tuple(invoice.values()))
-        transaction.send(self.target, json.dumps(invoice), key=order.key())
+        transaction.send(self.target, invoice, key=transaction.record.key())
 
-    def many(self, form: str, orders: list[Any], db: Any, send: Any) -> None:
-        invoices = [self.invoice(json.loads(order.value())) for order in orders]
+    def many(self, form: str, orders: list[dict[str, Any]], db: Any) -> list[dict[str, Any]]:
+        """Write the rows of some orders, and return their invoices."""
+        invoices = [self.invoice(order) for order in orders]
         if form == "copy":
             with db.cursor().copy("COPY invoices FROM STDIN") as copy:
                 for invoice in invoices:
@@ -52,13 +53,13 @@ class Billing:
             db.execute(_UNNEST, [[invoice[column] for invoice in invoices] for column in ("id", "customer", "cents")])
         else:
             db.cursor().executemany(_INSERT, [tuple(invoice.values()) for invoice in invoices])
-        for order, invoice in zip(orders, invoices, strict=True):
-            send(self.target, json.dumps(invoice), key=order.key())
+        return invoices
 
 
 def with_processor(form: str, billing: Billing, address: str, source: str) -> None:
-    def many(orders: list[Any], transaction: Any) -> None:
-        billing.many(form, orders, transaction.db, transaction.send)
+    def many(orders: list[dict[str, Any]], transaction: Any) -> None:
+        for record, invoice in zip(transaction.records, billing.many(form, orders, transaction.db), strict=True):
+            transaction.send(billing.target, invoice, key=record.key())
 
     handler: dict[str, Any] = {"handle": billing.one} if form == "handle" else {"handle_batch": many}
     kafka = {"bootstrap.servers": address, **SETTINGS}
@@ -76,7 +77,9 @@ def by_hand(form: str, billing: Billing, address: str, source: str, count: int) 
             orders = consumer.consume(min(_COMMIT_RECORDS, count - billing.calls), TIMEOUT_S)
             if errors := [order.error() for order in orders if order.error()]:
                 raise KafkaException(errors[0])
-            billing.many(form, orders, db, producer.produce)
+            invoices = billing.many(form, [json.loads(order.value()) for order in orders], db)
+            for order, invoice in zip(orders, invoices, strict=True):
+                producer.produce(billing.target, json.dumps(invoice), key=order.key())
             db.commit()
             producer.flush(TIMEOUT_S)
             consumer.commit(asynchronous=False)

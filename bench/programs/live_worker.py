@@ -10,18 +10,18 @@ from typing import Any, Final
 
 from confluent_kafka import Consumer, Producer, TopicPartition
 
-from bench.programs.processor_worker import TIMEOUT_S, by_hand, invoice
+from bench.programs.processor_worker import TIMEOUT_S, Job, Order, by_hand
 from exactlog.eos import Processor
 
-_ORDER: Final = json.dumps({"quantity": 3, "unit_cents": 250})
+_ORDER: Final = json.dumps({"item": "tea", "count": 3, "price": 250})
 _PAUSE_S: Final = 0.15
 """The worker is idle before each order."""
 
 
 def with_processor(kafka: dict[str, Any], source: str, target: str, count: int) -> None:
-    def bill(order: Any, transaction: Any) -> None:
-        transaction.send(target, invoice(order.value()), key=order.key())
-        if order.offset() == count - 1:
+    def bill(order: Order, transaction: Any) -> None:
+        transaction.send(target, {"item": order.item, "cents": order.count * order.price})
+        if transaction.record.offset() == count - 1:
             processor.stop()
 
     processor = Processor(kafka, group=target, topics=[source], handle=bill)
@@ -29,7 +29,7 @@ def with_processor(kafka: dict[str, Any], source: str, target: str, count: int) 
 
 
 def with_loop(kafka: dict[str, Any], source: str, target: str, count: int) -> None:
-    by_hand(kafka, source, target, count, commit_records=1)
+    by_hand(Job(kafka, source, target, count), commit_records=1)
 
 
 def main() -> None:

@@ -15,7 +15,7 @@ from exactlog.eos.processing.batch import BATCH_DURATION_S_MAX
 from exactlog.sql.sqlite_database import PRAGMAS
 
 _CUSTOMERS: Final = 1_000
-_TABLES: Final = ("invoices (id INTEGER PRIMARY KEY, cents INTEGER)", "totals (id INTEGER PRIMARY KEY, cents INTEGER)")
+_TABLES: Final = ("invoices (id INTEGER PRIMARY KEY, cents BIGINT)", "totals (id INTEGER PRIMARY KEY, cents BIGINT)")
 _INSERT: Final = "INSERT INTO invoices VALUES (?, ?)"
 _ADD: Final = "INSERT INTO totals VALUES (?, ?) ON CONFLICT (id) DO UPDATE SET cents = totals.cents + excluded.cents"
 _STATE_BYTES: Final = "SELECT sum(length(value)) FROM exactlog_projections"
@@ -36,19 +36,19 @@ class Billing:
     def is_done(self) -> bool:
         return len(self.times) == len(self._timed_offsets)
 
-    def bill(self, order: Any, db: Any, send: Any) -> None:
-        fields = json.loads(order.value())
-        cents = fields["quantity"] * fields["unit_cents"]
-        offset = order.offset()
-        db.execute(self._insert, (offset, cents))
-        db.execute(self._add, (offset % _CUSTOMERS, cents))
-        send(self.target, json.dumps({"cents": cents}), key=order.key())
-        if offset in self._timed_offsets:
+    def write(self, order: dict[str, Any], db: Any) -> dict[str, int]:
+        """Write an order's rows, and return its invoice."""
+        number = order["price"]
+        cents = order["count"] * number
+        db.execute(self._insert, (number, cents))
+        db.execute(self._add, (number % _CUSTOMERS, cents))
+        if number in self._timed_offsets:
             self.times.append(time.perf_counter())
+        return {"cents": cents}
 
-    def handle(self, order: Any, transaction: Any) -> None:
-        self.bill(order, transaction.db, transaction.send)
-        if order.offset() % BATCH_RECORDS == 0:
+    def handle(self, order: dict[str, Any], transaction: Any) -> None:
+        transaction.send(self.target, self.write(order, transaction.db), key=transaction.record.key())
+        if order["price"] % BATCH_RECORDS == 0:
             self.state_bytes = max(self.state_bytes, transaction.db.execute(_STATE_BYTES).fetchone()[0])
 
 
@@ -64,7 +64,8 @@ def at_least_once(kafka: dict[str, Any], source: str, billing: Billing, db: Any)
             order = consumer.poll(TIMEOUT_S)
             if order.error():
                 raise KafkaException(order.error())
-            billing.bill(order, db, producer.produce)
+            invoice = billing.write(json.loads(order.value()), db)
+            producer.produce(billing.target, json.dumps(invoice), key=order.key())
             if billing.is_done() or time.monotonic() >= deadline:
                 break
         db.commit()

@@ -19,9 +19,16 @@ from bench.harness.rows import VALUE, Figures, MeasurementError, Row, Run, Sessi
 from bench.harness.systems import shared_broker
 from tests.peers import PROJECT
 from tests.peers.postgresql import PostgreSQL
+from tests.peers.python_packages import locked_packages
 
-_ORDER: Final = json.dumps({"quantity": 3, "unit_cents": 250, "note": "x" * 50})
+_LINE: Final = {"sku": "tea-green-100g", "count": 2, "cents": 450, "note": "x" * 40}
 _SAMPLED_TRACE: Final = {"traceparent": f"00-{1:032x}-{1:016x}-01"}
+
+
+def _order(number: int, lines: int = 0) -> str:
+    """Return an order of about 100 bytes, and as many again for each line."""
+    order = {"item": f"tea-{number % 1_000}", "count": number % 7, "price": number, "note": "x" * 40}
+    return json.dumps(order | {"lines": [_LINE] * lines} if lines else order)
 
 
 def fill_topic(
@@ -51,8 +58,8 @@ def run_worker(
 
 
 @cache
-def _backlog(session: Session, count: int, *, has_trace: bool) -> str:
-    orders = ((str(number), _ORDER) for number in range(count))
+def _backlog(session: Session, count: int, *, has_trace: bool, lines: int) -> str:
+    orders = ((str(number), _order(number, lines)) for number in range(count))
     return fill_topic(shared_broker(session).address, orders, headers=_SAMPLED_TRACE if has_trace else None)
 
 
@@ -76,11 +83,14 @@ def _copying(
     orders: int = 100_000,
     database: Callable[[Session], str] | None = None,
     has_trace: bool = False,
+    lines: int = 0,
+    packages: str = "",
 ) -> Side:
     def prepare(session: Session) -> Run:
         address = shared_broker(session).address
         count = times * session.size(orders, quick=3_000)
-        source = _backlog(session, count, has_trace=has_trace)
+        source = _backlog(session, count, has_trace=has_trace, lines=lines)
+        folder = locked_packages(packages) if packages else None
 
         def run(_seconds: float) -> Figures:
             worker = (
@@ -88,7 +98,7 @@ def _copying(
                 if database is None
                 else ["bench.programs.sql_processor_worker", database(session)]
             )
-            return run_worker([*worker, loop], address, source, count)
+            return run_worker([*worker, loop], address, source, count, packages=folder)
 
         return run
 
@@ -116,7 +126,7 @@ def _merging(topics: int, partitions: int = 48) -> Side:
         start_ms = int(time.time() * 1000) - count
         for number in range(count):
             partition, topic = divmod(number % partitions, topics)
-            producer.produce(names[topic], _ORDER, partition=partition, timestamp=start_ms + number)
+            producer.produce(names[topic], _order(number), partition=partition, timestamp=start_ms + number)
             producer.poll(0)
         if producer.flush(TIMEOUT_S):
             raise MeasurementError("the backlog was not delivered")
@@ -154,17 +164,40 @@ _PROCESSOR: Final = _copying("processor")
 _WITH_SQLITE: Final = _copying("processor", database=new_sqlite)
 _WITH_SQLITE_TENFOLD: Final = _copying("processor", times=10, database=new_sqlite)
 _LONG_PROCESSOR: Final = _copying("processor", times=5)
+_LOOP: Final = _copying("by-hand", times=5)
+_LOOP_NAME: Final = "A hand-written loop with 10,000 in a transaction"
+_QUIX: Final = _copying("quix", times=2, packages="quixstreams")
+_FASTSTREAM: Final = _copying("faststream", times=2, packages="faststream")
 ROWS: Final = (
     *(
         Row(
-            name,
-            "Bill JSON orders with Processor, up to 10,000 in a transaction",
+            f"processor{name}",
+            "Bill JSON orders with a typed handler, up to 10,000 in a transaction",
             "records/s",
             _LONG_PROCESSOR,
-            _copying(str(records), times=5),
-            f"A hand-written loop with {records:,} in a transaction",
+            peer,
+            peer_name,
         )
-        for name, records in [("processor", 10_000), ("processor-short-transactions", 1_000)]
+        for name, peer, peer_name in [
+            ("", _LOOP, _LOOP_NAME),
+            (
+                "-short-transactions",
+                _copying("by-hand-short", times=5),
+                "A hand-written loop with 1,000 in a transaction",
+            ),
+            ("-msgspec", _copying("by-hand-msgspec", times=5), f"{_LOOP_NAME}, and msgspec in place of `json`"),
+            ("-quix", _QUIX, "Quix Streams, exactly once"),
+            ("-faststream", _FASTSTREAM, "FastStream in batches, at least once and without keys"),
+        ]
+    ),
+    *(
+        Row(f"processor-{name}", f"Bill JSON orders {how}", "records/s", ours, peer, _LOOP_NAME, is_default=False)
+        for name, how, ours, peer in [
+            ("pydantic", "as pydantic models", _copying("pydantic", times=5), _LOOP),
+            ("lists", "in lists of dicts", _copying("lists", times=5), _LOOP),
+            ("untyped", "with a handler that calls `json` itself", _copying("untyped", times=5), _LOOP),
+            ("large", "of 10 KB", *(_copying(side, orders=20_000, lines=100) for side in ("processor", "by-hand"))),
+        ]
     ),
     Row(
         "processor-latency",
@@ -191,12 +224,11 @@ ROWS: Final = (
     ),
     Row(
         "processor-tracing",
-        "Time for an order of Processor with `tracing=True`, with every trace sampled",
-        "µs",
+        "Bill JSON orders with `tracing=True`, with every trace sampled",
+        "records/s",
         _copying("traced", has_trace=True),
-        _copying("processor", has_trace=True),
-        "Without tracing",
-        figures=("record_us", "record_us"),
+        _copying("by-hand-traced", has_trace=True),
+        "A hand-written loop that makes the same spans",
     ),
     Row(
         "processor-memory",
