@@ -1,5 +1,6 @@
 """A topic with a share group and a dead-letter topic, driven by single requests."""
 
+from exactlog.core.group.pass_format import Source, decode_metadata
 from exactlog.core.group.share.dead_letter_format import decode_dead_letter, processor_letter_headers
 from exactlog.core.protocol.messages.delete_topics import DeleteTopicsRequest
 from exactlog.core.protocol.messages.describe_share_group_offsets import DescribeShareGroupOffsetsRequest, RequestGroup
@@ -9,6 +10,7 @@ from exactlog.core.protocol.messages.incremental_alter_configs import (
     IncrementalAlterConfigsRequest,
 )
 from exactlog.core.record.batch_builder import NewRecord, build_batch
+from tests.http.support import with_client
 from tests.support.raw_shares import REJECT, ShareMember, alter_share_offsets
 from tests.support.waiting import wait_until
 
@@ -96,7 +98,18 @@ class JobQueue(ShareMember):
         return [record.value for record in self.broker.records(self.topic.name)]
 
 
-def add_processor_letter(broker, letter_topic, value, *, group="billing", topic="orders", partition=0):
+def current_sources(broker, partition, offset):
+    """Return the sources that the group `billing` would now write into the letter of an order."""
+    committed = with_client(broker.bootstrap_servers, lambda client: client.list_committed_offsets("billing"))
+    if (found := committed.get(("orders", partition))) is None:
+        return []
+    current = decode_metadata(found.offset, found.metadata, cluster_id=None).current_pass
+    return [Source(current.id, None, "orders", partition, offset)]
+
+
+def add_processor_letter(broker, letter_topic, value, *, group="billing", topic="orders", partition=0, sources=()):
     """Write the letter that a Processor writes for a record at offset 0."""
-    headers = processor_letter_headers([], group_id=group, topic=topic, partition=partition, offset=0, message="Error")
+    headers = processor_letter_headers(
+        [], group_id=group, topic=topic, partition=partition, offset=0, message="Error", sources=sources
+    )
     broker.produce(letter_topic, value, key="key", headers=dict(headers))

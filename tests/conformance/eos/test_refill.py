@@ -15,7 +15,6 @@ from sqlalchemy.ext.asyncio import create_async_engine
 from exactlog.client import TopicPartition
 from exactlog.client.redrive import Redrive
 from exactlog.client.redrive_plan import plan_redrive
-from exactlog.core.group.pass_format import Source, decode_metadata
 from exactlog.core.group.share.dead_letter_format import processor_letter_headers
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.eos import ConfigError, DataLossError, LogChangedError, Processor, RecordFailedError, transaction_sync
@@ -25,6 +24,7 @@ from tests.conformance.eos.processors import group_offsets, invoices, processor,
 from tests.conformance.eos.test_processor_database import Books
 from tests.contract.positions.logs import ChangingLog
 from tests.http.support import with_client
+from tests.support.job_queues import current_sources
 from tests.support.waiting import TIMEOUT_S, wait_until
 
 pytestmark = pytest.mark.xdist_group("kafka")
@@ -80,13 +80,7 @@ async def redrive(client, group="billing", topic="failed"):
 
 
 def add_letter(broker, offset, value, *, group="billing", age_s=0, is_committed=True):
-    committed = with_client(broker.bootstrap_servers, lambda client: client.list_committed_offsets("billing"))
-    passes = [
-        decode_metadata(each.offset, each.metadata, cluster_id=None).current_pass
-        for at, each in committed.items()
-        if at == ("orders", 0)
-    ]
-    sources = [Source(each.id, None, "orders", 0, offset) for each in passes]
+    sources = current_sources(broker, 0, offset)
     headers = processor_letter_headers(
         [], group_id=group, topic="orders", partition=0, offset=offset, message="", sources=sources
     )

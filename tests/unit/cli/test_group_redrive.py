@@ -15,7 +15,7 @@ from exactlog.testing import Broker
 from tests.cluster.test_restore_procedures import last_output, procedure
 from tests.http.support import commit_offset, transact, with_client
 from tests.support.broker_fixtures import NO_RETENTION
-from tests.support.job_queues import add_processor_letter
+from tests.support.job_queues import add_processor_letter, current_sources
 from tests.support.raw_client import RawClient
 from tests.unit.cli.test_group_queues import counts
 
@@ -322,7 +322,9 @@ def test_manual_gets_the_letters_of_a_renamed_group_handled_once(exactlog_broker
     process("billing", failing=b"c")
     order("d")
     assert counts(redrive("billing")) == [1, 0, 0]  # the old name never handles this record
-    add_processor_letter(exactlog_broker, "orders.failed", "e", partition=1)
+    add_processor_letter(
+        exactlog_broker, "orders.failed", "e", partition=1, sources=current_sources(exactlog_broker, 1, 0)
+    )
     process("shipping", "parcels", failing=b"b")
     for row in run("group", "describe", "billing").value["offsets"]:
         run("group", "reset-offsets", "invoicing", f"orders:{row['partition']}", "--to", row["committed_offset"])
