@@ -373,6 +373,16 @@ def test_archive_of_a_dead_letter_topic_is_erased_even_if_the_topic_is_empty(bro
     assert erase(broker, "--archive", tmp_path / "invoices")["code"] == "backup-conflict"
 
 
+def test_unknown_archive_with_its_part_at_the_top_as_2_1_0_wrote_it_is_erased(broker, erase, archive, tmp_path):
+    write(broker, "ann", "bob")
+    archive(broker)
+    shutil.copytree(next((tmp_path / "history").glob("*parts/*1")), tmp_path / "old")
+
+    assert counts(erase(broker, "--archive", tmp_path / "old"))["usage", "old"] == 1
+
+    assert (files_with(SECRET, tmp_path), verify_backup(tmp_path / "old").records) == ([], 1)
+
+
 def test_moved_archive_fails_the_erasure_until_it_is_named(broker, erase, archive, tmp_path):
     write(broker, "ann", "bob")
     archive(broker)

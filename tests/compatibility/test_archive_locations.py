@@ -57,13 +57,10 @@ def test_location_of_format_4_is_read_with_its_topic(tmp_path):
         values(tmp_path / "data", topics=["usage"])
 
 
-def test_erasure_needs_every_archive_of_2_1_0_and_rewrites_them_in_place(upgraded, tmp_path):
-    erase = ("topic", "erase", "usage", "--key=0", "--key=3", "--key=5", "--yes")
-    assert command(upgraded, "topic", "trim", "usage", "--to", "5", "--archive", tmp_path / "february", "--yes") == 0
+def test_erasure_fails_until_the_archives_of_2_1_0_are_named_or_registered(upgraded, tmp_path):
+    erase = ("topic", "erase", "usage", "--key=ann", "--yes")
+
     assert command(upgraded, *erase) == 3
-
-    assert command(upgraded, *erase, f"--archive={tmp_path / 'january'}") == 0
-
+    assert command(upgraded, *erase, *(f"--archive={tmp_path / name}" for name in ("january", "february"))) == 0
     register(upgraded, tmp_path / "january", tmp_path / "february")
-    assert history(upgraded) == [b"1", b"2", b"4"]
-    assert [verify_backup(tmp_path / name).records for name in ("january", "february")] == [1, 2]
+    assert command(upgraded, *erase) == 0

@@ -115,9 +115,9 @@ class KeyEraser:
         accept_loss: bool,
         allow_remnants: bool,
     ) -> None:
-        check_collection("keys", keys)
         check_collection("archives", archives)
         self._topics = tuple(dict.fromkeys(check_names("topics", topics)))
+        check_collection("keys", keys)
         self._keys = tuple(dict.fromkeys(map(_checked_key, keys)))
         if not (self._topics and self._keys):
             raise ValueError("an erasure needs at least one topic and one key")
