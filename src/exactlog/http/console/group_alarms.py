@@ -14,8 +14,8 @@ from exactlog.broker.handling.delay_reports import delay_report
 from exactlog.broker.handling.turns import CHEAP_ENTRIES_PER_TURN, in_turns
 from exactlog.client.transactions import OPEN_STATES
 from exactlog.core.group.activity import LONG_IDLE_MS
-from exactlog.core.group.committed_offsets import CommittedOffset
 from exactlog.core.group.limits import is_processor_group, is_write_record
+from exactlog.core.group.requests import CommittedOffset
 from exactlog.core.group.shard import GroupShard
 from exactlog.core.group.waiting import LATE_MS, PartitionBacklog, describe_waiting, watched_topics
 from exactlog.core.model.authorization import Operation, ResourceType
@@ -97,7 +97,8 @@ class _Finder:
         allows = self._caller.allows
         for shard in shards:
             shares = {} if shard.shares is None else shard.shares.groups
-            groups = [(each.group_id, bool(each.members)) for each in (*shard.classic_groups, *shard.consumer_groups)]
+            groups = [(each.group_id, bool(each.members)) for each in shard.classic_groups]
+            groups += [(each.group_id, bool(each.members)) for each in shard.consumer_groups]
             groups += [(group_id, bool(each.members)) for group_id, each in shares.items()]
             async for group_id, has_members in in_turns(groups, CHEAP_ENTRIES_PER_TURN):
                 if is_write_record(group_id) or not allows(Operation.DESCRIBE, ResourceType.GROUP, group_id):
