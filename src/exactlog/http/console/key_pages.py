@@ -31,6 +31,7 @@ from exactlog.http.operations.reads import read_record
 from exactlog.http.operations.record_decoding import DecodedParts, RecordDecoder
 from exactlog.http.operations.selection import Cursor, RecordFilter, Selection, parse_cursor, print_cursor
 from exactlog.http.operations.topics import list_topics
+from exactlog.type_preparation import prepared
 
 ROWS_MAX = 500
 _TURN_S: Final = 0.1
@@ -119,7 +120,7 @@ def _text_of(key: bytes, decoded: DecodedParts) -> str | None:
     with suppress(UnicodeDecodeError):
         if 0 < len(shown) <= _KEY_TEXT_BYTES_MAX:
             is_string = shown != key and shown.startswith(b'"')
-            return msgspec.json.decode(shown, type=str) if is_string else shown.decode()
+            return msgspec.json.decode(shown, type=prepared(str)) if is_string else shown.decode()
     return None
 
 
