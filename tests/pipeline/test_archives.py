@@ -27,7 +27,7 @@ def export(spark, broker, tmp_path):
     return run
 
 
-def test_read_view_and_copy_include_the_archives_only_if_asked(spark, broker, archive, tmp_path):
+def test_read_and_view_include_the_archives_only_if_asked(spark, broker, archive, tmp_path):
     add(broker, range(6))
     archive(2)
     archive(4)
@@ -41,7 +41,13 @@ def test_read_view_and_copy_include_the_archives_only_if_asked(spark, broker, ar
     with pytest.raises(Exception, match="archives=True"):
         spark.sql("SELECT sum(id) FROM usage").first()
 
+
+def test_copy_includes_the_archives(spark, broker, archive, tmp_path):
+    add(broker, range(6))
+    archive(4)
+    address = broker.bootstrap_servers
     copy = {"bootstrap": address, "topics": ["usage"], "to": address, "target_topic": "copy", "txn_app_id": "copy"}
+
     assert copy_topics(spark, **copy, checkpoint=tmp_path / "checkpoint", archives=True).rows == 6
     assert live(broker, "copy") == [b'{"id":%d}' % number for number in range(6)]
 
@@ -71,3 +77,13 @@ def test_export_passes_a_gap_after_an_archive_only_if_the_loss_is_accepted(broke
     with pytest.raises(DataLossError, match="without an archive"):
         export("lake", archives=True)
     assert export("lake", archives=True, accept_loss=["records-lost"]) == [0, 1, 4, 5]
+
+
+@pytest.mark.usefixtures("spark")
+def test_query_command_has_the_option_as_a_flag(broker, archive, capsys):
+    add(broker, range(4))
+    archive(2)
+
+    assert command(broker, "pipeline", "sql", "SELECT sum(id) AS total FROM usage", "--archives", "-o", "csv") == 0
+
+    assert capsys.readouterr().out.split() == ["total", "6"]
