@@ -48,9 +48,9 @@ class Relay:
         clock: Clock | None,
     ) -> None:
         with naming_missing_extra():
-            _, librdkafka = import_module("confluent_kafka").libversion()
+            import_module("confluent_kafka")
         topic = MARK_TOPIC_PREFIX + name
-        settings = client_settings(config, group=topic, name=None, librdkafka=librdkafka)
+        settings = client_settings(config, group=topic, name=None)
         given = () if config is None or isinstance(config, str) else config
         settings.producer.update({key: value for key, value in _PRODUCER_DEFAULTS.items() if key not in given})
         settings.producer["transactional.id"] = topic

@@ -63,8 +63,6 @@ _SIZES: Final = frozenset(
 """librdkafka fits its own fetch size to a user's sizes, but can reject one that was set."""
 _NOT_FOR_ADMIN: Final = (*_CONSUMER_PREFIXES, *_PRODUCER_PREFIXES, "error_cb", "statistics.", "stats_cb")
 _BOUNDED_BY_TRANSACTION: Final = ("delivery.timeout.ms", "message.timeout.ms", "socket.timeout.ms")
-_FIRST_WITH_RECOVERY_STRATEGY: Final = 0x020A0000  # librdkafka 2.10
-_FIRST_ALWAYS_INCREMENTAL: Final = 0x020A0000  # with the consumer protocol
 
 
 class ClientSettings(NamedTuple):
@@ -109,10 +107,8 @@ def has_address(config: str | Mapping[str, Any] | None) -> bool:
     return config is not None and any(key in _as_settings(config) for key in _ADDRESS_KEYS)
 
 
-def client_settings(
-    config: str | Mapping[str, Any] | None, *, group: str, name: str | None, librdkafka: int
-) -> ClientSettings:
-    """Return the settings of the clients, for this version of librdkafka. Raises `ConfigError`."""
+def client_settings(config: str | Mapping[str, Any] | None, *, group: str, name: str | None) -> ClientSettings:
+    """Return the settings of the clients. Raises `ConfigError`."""
     config = _as_settings({} if config is None else config)
     if not has_address(config):
         config = {**config, **_as_settings(os.environ.get("EXACTLOG_BOOTSTRAP") or _ADDRESS_DEFAULT)}
@@ -122,9 +118,8 @@ def client_settings(
         "reconnect.backoff.max.ms": max(1_000, int(config.get("reconnect.backoff.ms", 0))),
         "socket.connection.setup.timeout.ms": _CONNECT_TIMEOUT_MS,
         "socket.keepalive.enable": True,  # with the system's times, because librdkafka has no setting for them
+        "metadata.recovery.strategy": "none",
     }
-    if librdkafka >= _FIRST_WITH_RECOVERY_STRATEGY:
-        common["metadata.recovery.strategy"] = "none"
     timeouts_ms = [int(config.get(key, 0)) for key in _BOUNDED_BY_TRANSACTION]
     timeout_ms = int(config.get("transaction.timeout.ms", max(_TRANSACTION_TIMEOUT_MS, *timeouts_ms)))
     producer = {
@@ -161,8 +156,6 @@ def client_settings(
         consumer.setdefault("connections.max.idle.ms", _silence_ms_max(consumer))
         if name is not None:
             consumer["group.instance.id"] = name
-    elif librdkafka < _FIRST_ALWAYS_INCREMENTAL and "group.remote.assignor" not in consumer:
-        _require_incremental_rebalances(consumer)
     admin = common | {key: value for key, value in config.items() if not key.startswith(_NOT_FOR_ADMIN)}
     admin.setdefault("log_level", 5)  # librdkafka logs a harmless line at level 6 when this client closes
     return ClientSettings(producer, consumer, admin)
@@ -200,16 +193,6 @@ def _servers(url: str) -> str:
         return ",".join(map(str, broker_addresses(url)))
     except ClientUrlError as error:
         raise ConfigError(f"config does not name a broker: {error}", hint=error.hint) from None
-
-
-def _require_incremental_rebalances(consumer: dict[str, Any]) -> None:
-    """Set the classic strategy, from which an old librdkafka derives the kind of rebalance in both protocols."""
-    strategy = consumer.setdefault("partition.assignment.strategy", "cooperative-sticky")
-    if "cooperative-sticky" not in str(strategy):
-        raise ConfigError(
-            f"a processor with group.protocol=consumer cannot run with partition.assignment.strategy={strategy}",
-            hint="Remove the strategy, or set group.remote.assignor instead.",
-        )
 
 
 def _check(config: Mapping[str, Any], group: str) -> None:
