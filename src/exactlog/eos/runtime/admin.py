@@ -250,8 +250,7 @@ class TopicAdmin:
         except KafkaException as error:
             _logger.info("The processor cannot describe group %s: %s", group, error.args[0].str())
             return None
-        # An old librdkafka reports no type, and sees no members in a group of the consumer protocol.
-        is_mixed = found is None or not found.members or (hasattr(found, "type") and found.type.name == "CONSUMER")
+        is_mixed = found is None or not found.members or found.type.name == "CONSUMER"
         return None if is_mixed else found
 
     def _create_for_failures(self, topic: str, configs: Mapping[str, str]) -> None:
