@@ -22,7 +22,6 @@ import shlex
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
-from typing import TypeAlias
 from uuid import UUID
 
 from msgspec import Struct
@@ -74,8 +73,8 @@ from exactlog.core.model.errors import (
 from exactlog.core.model.ids import Offset, TimestampMs, TopicPartition
 from exactlog.core.model.topic_name import SCHEMAS_TOPIC
 
-Offsets: TypeAlias = Mapping[TopicPartition, Offset]
-StepProgress: TypeAlias = Callable[[str, int, int], None]
+type Offsets = Mapping[TopicPartition, Offset]
+type StepProgress = Callable[[str, int, int], None]
 """Receives the unit of the current step, the finished amount and the total."""
 
 

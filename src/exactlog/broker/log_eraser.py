@@ -13,7 +13,7 @@ import weakref
 from asyncio.tasks import sleep
 from collections.abc import Awaitable, Callable, Collection, Coroutine
 from functools import partial
-from typing import Final, TypeAlias
+from typing import Final
 
 from exactlog.broker.log_cleaner import LogCleaner
 from exactlog.concurrency.held_tasks import start_task
@@ -44,7 +44,7 @@ KEY_ERASURES_MAX: Final = 100
 """The same limit for erasures by key, each of which can hold megabytes of keys."""
 _UNREQUESTED_S_MAX: Final = 30.0
 
-_Outcome: TypeAlias = asyncio.Future[int | KafkaError]
+type _Outcome = asyncio.Future[int | KafkaError]
 
 
 class LogEraser:

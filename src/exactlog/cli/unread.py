@@ -5,7 +5,7 @@ from collections import Counter, defaultdict
 from collections.abc import Mapping
 from contextlib import suppress
 from itertools import groupby
-from typing import Final, TypeAlias
+from typing import Final
 
 from msgspec import Struct
 
@@ -20,7 +20,7 @@ from exactlog.core.record.control_record_format import decode_marker
 RECORDS_MAX: Final = 100_000
 VALUE_BYTES_MAX: Final = 32 * 1024 * 1024
 
-_Offsets: TypeAlias = Mapping[TopicPartition, Offset]
+type _Offsets = Mapping[TopicPartition, Offset]
 _log = logging.getLogger(__name__)
 
 

@@ -3,7 +3,7 @@
 HTTP has no write path of its own. It encodes Kafka requests, and the broker handles them as it handles any client's.
 """
 
-from typing import Final, TypeVar
+from typing import Final
 
 from exactlog.broker.dispatch import Dispatcher
 from exactlog.broker.local_requests import LocalRequests
@@ -24,8 +24,6 @@ from exactlog.core.protocol.messages.api_versions import ApiVersionsRequest, Api
 from exactlog.http.limits import BROKER_TIMEOUT_MS
 from exactlog.http.shared_batches import SharedBatches
 from exactlog.network.connection import Peer
-
-Response = TypeVar("Response", bound=Message)
 
 CLIENT_ID: Final = "exactlog-http"
 _API_VERSIONS_VERSION: Final = 4
@@ -49,7 +47,7 @@ class LocalBroker(LocalRequests):
             self._versions = served_versions("this broker", response)
         return self._versions
 
-    async def request(
+    async def request[Response: Message](
         self,
         peer: Peer,
         request: Message,
@@ -93,7 +91,7 @@ class LocalConnection:
         self._peer = peer
         self._principal = principal
 
-    async def request(
+    async def request[Response: Message](
         self,
         request: Message,
         response: type[Response],

@@ -6,14 +6,14 @@ empty, or a deletion seems to succeed. The policies are in the catalog, which ev
 
 import logging
 from collections.abc import Iterable
-from typing import Final, Literal, TypeAlias
+from typing import Final, Literal
 
 from exactlog.sql.database import Database
 from exactlog.sql.errors import StoreAccessError
 
 _log = logging.getLogger(__name__)
 
-Command: TypeAlias = Literal["SELECT", "UPDATE", "DELETE"]
+type Command = Literal["SELECT", "UPDATE", "DELETE"]
 
 POLICIES: Final = """SELECT polcmd::text, polpermissive, pg_get_expr(polqual, polrelid)
     FROM to_regclass(?) AS checked LEFT JOIN pg_policy ON polrelid = checked AND EXISTS (

@@ -3,19 +3,17 @@
 import asyncio
 import inspect
 from collections.abc import Awaitable, Callable
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from exactlog.concurrency.held_tasks import start_task, submit_task
 from exactlog.concurrency.thread_pool import SerialThread
 from exactlog.core.journal.errors import JournalError
 
-Result = TypeVar("Result")
-
 
 class HandlerRunner(Protocol):
     """Runs blocking code, one function at a time. `HandlerThread` describes the methods."""
 
-    async def run(self, work: Callable[[], Result]) -> Result: ...
+    async def run[Result](self, work: Callable[[], Result]) -> Result: ...
     def finish(self, result: object) -> None: ...
     async def close(self, last: Callable[[], object]) -> None: ...
 
@@ -27,7 +25,7 @@ class HandlerThread:
         self._loop = asyncio.get_running_loop()
         self._executor = SerialThread(f"exactlog-{name}")
 
-    async def run(self, work: Callable[[], Result]) -> Result:
+    async def run[Result](self, work: Callable[[], Result]) -> Result:
         """Return the result of a function that runs in the thread."""
         return await self._loop.run_in_executor(self._executor, contained, work)
 

@@ -5,7 +5,7 @@ from collections.abc import Callable, Coroutine, Iterable, Mapping
 from functools import partial, wraps
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Concatenate, Self, TypeVar
+from typing import Any, Concatenate, Self
 
 from exactlog.client.arguments import check_number
 from exactlog.concurrency.cancellation import run_to_end
@@ -18,8 +18,6 @@ from exactlog.testing.clock import MovableClock
 from exactlog.testing.faults import Faults
 from exactlog.testing.security import Security
 from exactlog.testing.topic_records import TopicRecord
-
-Result = TypeVar("Result")
 
 
 def _awaited[**P, Result](
@@ -143,6 +141,6 @@ class AsyncBroker:
         """The data directory, or None with `in.memory` or before a temporary directory is created."""
         return self._broker.data_dir
 
-    async def _in_a_thread(self, work: Callable[[], Result]) -> Result:
+    async def _in_a_thread[Result](self, work: Callable[[], Result]) -> Result:
         async with self._lock:
             return await run_to_end(asyncio.to_thread(work))  # calls must not overlap

@@ -4,7 +4,7 @@ from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Protocol, Self, TypeVar
+from typing import Any, Protocol, Self
 
 from msgspec.structs import replace
 
@@ -40,8 +40,6 @@ from exactlog.testing.temporary_folder import TemporaryFolder
 from exactlog.testing.throwaway_node import Identity, ThrowawayNode
 from exactlog.testing.topic_records import TopicRecord, to_bytes, wait_for_markers, wait_for_records
 from exactlog.user_paths import user_path
-
-Result = TypeVar("Result")
 
 _STOP_TIMEOUT_S = 60.0
 """Shutdown gives clients five seconds to finish. The rest of the timeout is for disk I/O."""
@@ -440,7 +438,7 @@ class Broker:
                 self._thread.call(self._kill_in_loop, timeout_s=_KILL_TIMEOUT_S)
             raise
 
-    def _call(self, work: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
+    def _call[Result](self, work: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
         def call() -> Result:
             if self._thread is None:
                 raise _not_running()
@@ -448,7 +446,7 @@ class Broker:
 
         return self._guard.call(call)
 
-    def _wait(self, method: str, work: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
+    def _wait[Result](self, method: str, work: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
         __tracebackhide__ = True
         try:
             return self._call(work)
@@ -461,7 +459,7 @@ class Broker:
     def _remaining_work(self, progress: group_progress.GroupProgress) -> list[str]:
         return self._call(lambda: group_progress.remaining_work(progress, self._connect))
 
-    def _query_node(self, query: Callable[[HostedNode], Result]) -> Result:
+    def _query_node[Result](self, query: Callable[[HostedNode], Result]) -> Result:
         async def run_query() -> Result:
             return query(self._running_node())
 

@@ -10,14 +10,14 @@ from contextlib import closing
 from functools import lru_cache, partial
 from importlib import import_module
 from inspect import iscoroutinefunction
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 from weakref import WeakSet
 
 from exactlog.core.model.errors import ConfigError
 from exactlog.eos.outbox.outbox_format import ROWS
 
-Execute: TypeAlias = Callable[[str, Sequence[object]], bool]
-AsyncExecute: TypeAlias = Callable[[str, Sequence[object]], Awaitable[bool]]
+type Execute = Callable[[str, Sequence[object]], bool]
+type AsyncExecute = Callable[[str, Sequence[object]], Awaitable[bool]]
 
 _kept_open: Final[WeakSet[object]] = WeakSet()
 

@@ -8,7 +8,7 @@ own name, because the permissions to read the letter and to write its job are en
 from collections import defaultdict
 from collections.abc import Collection, Iterable
 from itertools import islice
-from typing import Final, Literal, TypeAlias
+from typing import Final, Literal
 
 from exactlog.broker.handling.turns import in_turns
 from exactlog.broker.services import allows_format
@@ -40,7 +40,7 @@ from exactlog.storage.partition.partition_log import PartitionLog
 _SAMPLED_PARTITIONS: Final = 3
 _GROUP_ID_CHARACTERS_MAX: Final = 8_000  # a request holds 32,767 bytes of it, and a header can be longer
 
-LetterState: TypeAlias = Literal["resent", "redriven", "progress unknown"]
+type LetterState = Literal["resent", "redriven", "progress unknown"]
 
 
 async def letter_states(

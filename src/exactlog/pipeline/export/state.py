@@ -16,7 +16,7 @@ from exactlog.pipeline.export.plan import ExportedUpTo
 
 Key: TypeAlias = tuple[str, int]
 """A topic id and a partition number."""
-EntryLookup: TypeAlias = Callable[[str, int], ExportedUpTo | None]
+type EntryLookup = Callable[[str, int], ExportedUpTo | None]
 
 _NO_PARTITION: Final = -1
 _ID_PREFIX: Final = "name:"

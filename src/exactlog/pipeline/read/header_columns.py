@@ -1,7 +1,7 @@
 """Builds the columns that follow from a batch header and a record's position in the batch."""
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final
 
 from exactlog.core.model.ids import NO_PRODUCER_ID, NO_SEQUENCE
 from exactlog.core.model.sequences import SEQUENCE_MAX
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     import numpy.typing as npt
     import pyarrow as pa
 
-    Int64s: TypeAlias = npt.NDArray[np.int64]
+    type Int64s = npt.NDArray[np.int64]
 
 
 def header_column(name: str, gathered: Sequence[GatheredBatch], decoded: DecodedRecords) -> "pa.Array":

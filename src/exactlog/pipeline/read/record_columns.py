@@ -5,7 +5,7 @@ within a batch and stay inside the range in its header, because rows are counted
 """
 
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, Final, Literal, NamedTuple, TypeAlias, assert_never
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple, assert_never
 
 import msgspec
 
@@ -22,8 +22,8 @@ if TYPE_CHECKING:
     import numpy.typing as npt
     import pyarrow as pa
 
-    Int64s: TypeAlias = npt.NDArray[np.int64]
-    Booleans: TypeAlias = npt.NDArray[np.bool_]
+    type Int64s = npt.NDArray[np.int64]
+    type Booleans = npt.NDArray[np.bool_]
 
 RecordColumn = Literal["key", "value", "headers", "timestamp"]
 RECORD_COLUMNS: Final[tuple[RecordColumn, ...]] = ("key", "value", "headers", "timestamp")

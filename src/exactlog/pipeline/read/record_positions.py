@@ -9,7 +9,7 @@ For a malformed or unusual record (a ten-byte varint) this module raises `SlowPa
 """
 
 from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -17,8 +17,8 @@ if TYPE_CHECKING:
     import numpy as np
     import numpy.typing as npt
 
-    Int64s: TypeAlias = npt.NDArray[np.int64]
-    Bytes: TypeAlias = npt.NDArray[np.uint8]
+    type Int64s = npt.NDArray[np.int64]
+    type Bytes = npt.NDArray[np.uint8]
 
 _INT32_BITS: Final = 32
 _VARINT_SHIFT_MAX: Final = 28  # The fifth byte.

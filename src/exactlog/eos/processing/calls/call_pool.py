@@ -11,7 +11,7 @@ from concurrent.futures import Future
 from contextvars import copy_context
 from functools import partial
 from threading import Thread
-from typing import Final, TypeAlias
+from typing import Final
 
 from exactlog.concurrency.handler_threads import handler_thread
 from exactlog.eos.processing.calls.caller import CallResults, HandlerCaller
@@ -20,7 +20,7 @@ from exactlog.eos.processing.calls.handlers import is_async
 from exactlog.eos.processing.input.call_order import Call
 from exactlog.eos.processing.input.partition import PendingRecord
 
-RecordCall: TypeAlias = Call[PendingRecord]
+type RecordCall = Call[PendingRecord]
 
 _FINISH_POLL_S: Final = 0.01
 

@@ -5,15 +5,15 @@ from collections.abc import Callable, Coroutine, Iterator
 from concurrent.futures import Future
 from contextlib import closing, contextmanager, suppress
 from functools import partial
-from typing import Any, NoReturn, TypeAlias
+from typing import Any, NoReturn
 
 from exactlog.concurrency.handler_threads import handler_thread
 from exactlog.concurrency.held_tasks import submit_task
 from exactlog.core.model.errors import ConfigError
 
-RunCoroutine: TypeAlias = Callable[[Coroutine[Any, Any, Any]], Any]
+type RunCoroutine = Callable[[Coroutine[Any, Any, Any]], Any]
 """Runs a coroutine on the handlers' event loop, and returns its result."""
-SubmitCoroutine: TypeAlias = Callable[[Coroutine[Any, Any, Any]], Future[Any]]
+type SubmitCoroutine = Callable[[Coroutine[Any, Any, Any]], Future[Any]]
 """Runs a coroutine on the handlers' event loop."""
 
 

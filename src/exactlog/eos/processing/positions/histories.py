@@ -10,7 +10,7 @@ import re
 from collections.abc import Callable, Collection, Mapping
 from concurrent.futures import Future, wait
 from functools import partial
-from typing import Any, TypeAlias
+from typing import Any
 
 from confluent_kafka import KafkaException
 
@@ -27,7 +27,7 @@ from exactlog.eos.runtime.admin import TIMEOUT_S, TopicAdmin
 
 _logger = logging.getLogger("exactlog.eos")
 
-_Results: TypeAlias = Mapping[PartitionKey, PartitionHistory | str]
+type _Results = Mapping[PartitionKey, PartitionHistory | str]
 
 
 class HistoryFetcher:

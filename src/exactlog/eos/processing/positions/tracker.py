@@ -10,7 +10,7 @@ it had come further. That is why the positions that were reached outlast both an
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from time import monotonic, sleep
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from confluent_kafka import KafkaException, TopicPartition
 
@@ -43,7 +43,7 @@ _OFFSETS_WAIT_S: Final = 30.0
 _SAVE_DELAY_S: Final = 1.0
 _CHECK_TIME_SHARE_MAX: Final = 0.1
 
-_Fetched: TypeAlias = Mapping[PartitionKey, PartitionHistory | str]
+type _Fetched = Mapping[PartitionKey, PartitionHistory | str]
 
 
 class StartPoint(NamedTuple):

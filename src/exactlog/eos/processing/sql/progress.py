@@ -23,7 +23,7 @@ import logging
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext
 from time import monotonic, sleep
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 from exactlog.core.journal.errors import Retriable
 from exactlog.core.log.positions import ReadPosition
@@ -52,7 +52,6 @@ from exactlog.sql.state_table import TABLE, StateTable
 
 _logger = logging.getLogger("exactlog.eos")
 
-Result = TypeVar("Result")
 
 _PREFIX: Final = "processor:"  # a projection's name has no colon
 _LETTERS_KEY: Final = "dead-letter-topic"  # a partition's key has a slash
@@ -89,7 +88,7 @@ class SqlProgress:
         self._has_checked_schemas = False
         self._timeout: LockTimeoutError | None = None  # of the last call
 
-    def run(self, work: Callable[[], Result]) -> Result:
+    def run[Result](self, work: Callable[[], Result]) -> Result:
         """Call a function that uses the connection, which is closed after an error. Raises `DatabaseOutageError`."""
 
         def translated() -> Result:
@@ -106,7 +105,7 @@ class SqlProgress:
         finally:
             self._job.waits.end("turn")
 
-    def _wait_for_turn(self, work: Callable[[], Result]) -> Result:
+    def _wait_for_turn[Result](self, work: Callable[[], Result]) -> Result:
         """Report a long wait for the group's lock, and queue for it again almost immediately.
 
         A busy worker releases the lock only for a moment. One that backed off, as in an outage, would keep missing it.
