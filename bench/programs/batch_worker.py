@@ -77,7 +77,7 @@ def by_hand(form: str, billing: Billing, address: str, source: str, count: int) 
             orders = consumer.consume(min(_COMMIT_RECORDS, count - billing.calls), TIMEOUT_S)
             if errors := [order.error() for order in orders if order.error()]:
                 raise KafkaException(errors[0])
-            invoices = billing.many(form, [json.loads(order.value()) for order in orders], db)
+            invoices = billing.many(form, [json.loads(order.value() or b"") for order in orders], db)
             for order, invoice in zip(orders, invoices, strict=True):
                 producer.produce(billing.target, json.dumps(invoice), key=order.key())
             db.commit()
