@@ -33,8 +33,12 @@ HEADLINES: Final = {
     ),
     "produce-default": Caption("The same writes with **each side's defaults**, so only exactlog syncs", _KAFKA),
     "consume": Caption("Reads of 1 KiB records by one Go client, compiled broker", "Kafka"),
+    "processor-quix": Caption(
+        "Orders billed by a typed `Processor`, up to 10,000 in each transaction, compiled broker",
+        f"Quix Streams, exactly once, {_SAME_BROKER}",
+    ),
     "processor": Caption(
-        "Orders billed by `Processor`, up to 10,000 in each transaction, compiled broker",
+        "The same orders and `Processor`",
         f"A hand-written Python loop with 10,000 in each, {_SAME_BROKER}",
     ),
     "processor-batch-copy-quix": Caption(
