@@ -71,7 +71,7 @@ def _offer_next_steps(screen: Screen, scenario: Scenario) -> None:
     screen.offer(
         "In another terminal, read the orders at an earlier version:", f"{exactlog} log read {orders} --as-of 1"
     )
-    needs = "Java 17+" if is_installed("spark") else "Java 17+ and the extra spark"
+    needs = "Java 17 to 25" if is_installed("spark") else "Java 17 to 25 and the extra spark"
     screen.offer(
         f"Find the duplicates with Spark, which needs {needs}:",
         f"{exactlog} -b {scenario.address} pipeline sql {shlex.quote(_QUERY)}",

@@ -17,6 +17,9 @@ from exactlog.pipeline.errors import CHECKS
 JAVA_MIN: Final = 17
 """The oldest Java that Apache Spark 4 supports."""
 
+SPARK_PINNED: Final = "4.2.0"
+"""The Spark that `make` installs. It checks Java first, when there is no Spark to ask for its version."""
+
 _JAVA_WITHOUT_SUBJECT: Final = 24
 _SPARKS_THAT_NEED_SUBJECT: Final = ("4.0.", "4.1.")
 """Their Hadoop library calls `Subject.getSubject` to open a file system, which always fails from Java 24 on."""
@@ -107,7 +110,7 @@ def require_iceberg() -> None:
     require_supported("pyiceberg", SparkMissingError)
 
 
-def require_java(spark_version: str = "") -> None:
+def require_java(spark_version: str = SPARK_PINNED) -> None:
     """Raise `JavaMissingError` unless the Java that Spark will start exists, and can run this version of Spark."""
     program = java_program()
     found = java_version(program)

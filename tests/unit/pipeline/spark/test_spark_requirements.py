@@ -1,8 +1,10 @@
 """Missing or unsuitable dependencies are reported before the JVM starts."""
 
 import os
+import re
 import socket
 import sys
+from pathlib import Path
 
 import pyspark
 import pytest
@@ -86,6 +88,15 @@ def test_java_that_this_spark_supports_is_accepted(java_that_says, spark, java):
     java_that_says(f'openjdk version "{java}"')
 
     require_java(spark)
+
+
+def test_java_is_checked_for_the_pinned_spark_by_default(java_that_says):
+    requirements = (Path(__file__).parents[4] / "requirements/spark.txt").read_text()
+    pinned = re.search(r"\npyspark==(\S+)", requirements)[1]
+    java_that_says('openjdk version "26"')
+
+    with pytest.raises(JavaMissingError, match=f"Java 26.*Spark {pinned} cannot start"):
+        require_java()
 
 
 def test_program_without_a_java_version_is_rejected(java_that_says):
