@@ -7,12 +7,11 @@ not known here, so each column is added up twice: with a decimal point, and with
 import re
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from io import StringIO
 from math import sqrt
 from typing import Final
 
 SECTION_LENGTH_MAX: Final = 16 * 1024 * 1024
-"""The most characters between two totals. No sum reaches across a longer section."""
+"""The most bytes between two totals. No sum reaches across a longer section."""
 _STARTS_MAX: Final = 10
 _ROUNDING_SHARE_MAX: Final = 0.05
 """Without this limit, any small count would be within rounding of the sum of a few others."""
@@ -26,26 +25,28 @@ class Totals:
 
     def __init__(self, split: Callable[[str], Iterable[Sequence[str]]]) -> None:
         self._split = split
-        self._unread = StringIO()
-        self.add = self._unread.write  # takes the text of complete rows of data
+        self._unread = bytearray()
         self._count = 0
         self._sums: _Sums = defaultdict(float)
         self._units: _Sums = {}  # the value of the finest last digit
         self._starts: list[tuple[int, _Sums]] = [(0, {})]
 
+    def add(self, rows: str) -> None:
+        self._unread += rows.encode(errors="replace")
+
     def limit_memory(self) -> None:
-        if self._unread.tell() > SECTION_LENGTH_MAX or not self._starts:
+        if len(self._unread) > SECTION_LENGTH_MAX or not self._starts:
             self._starts = []
-            self._unread.truncate(self._unread.seek(0))
+            self._unread.clear()
 
     def end_section(self, total: Sequence[str] = ()) -> bool:
         """Start a new section below a total or a repeated header. Return whether that total adds up."""
-        for cells in self._split(self._unread.getvalue()):
+        for cells in self._split(self._unread.decode()):
             self._count += 1
             for key, amount, unit in _amounts(cells):
                 self._sums[key] += amount
                 self._units[key] = min(unit, self._units.get(key, unit))
-        self._unread.truncate(self._unread.seek(0))
+        self._unread.clear()
         starts = [(count, sums) for count, sums in self._starts if count < self._count]
         self._starts = [*starts[:1], *starts[1:][-_STARTS_MAX:], (self._count, dict(self._sums))]
         figures = [figure for figure in _amounts(total) if figure[1]]
