@@ -7,6 +7,7 @@ evidence is in the *figure columns*, which hold only numbers and dates: a row ha
 import re
 import shlex
 from collections.abc import Collection, Iterable, Sequence
+from functools import partial
 from typing import Final
 
 FIGURE: Final = re.compile(r" *[-+(]?[$€£]?\.?[0-9][-+0-9.,:/' TZeE]*[%)$€£]? *")
@@ -25,11 +26,13 @@ _AROUND_AMOUNT: Final = " \xa0$€£"
 """A spreadsheet's currency format adds these, as in `$ 1,200.00` or `12,50 €`."""
 _DIGIT: Final = re.compile(r"[0-9]")
 _LETTER: Final = re.compile(r"[^\W\d_]")
-_NEAR_FIGURE: Final = re.compile(r"\s*(?!1/[^\W\d])[^\w\s]*[0-9]\S*\s*")
-"""A value such as `12a` or `<0.5`, but not the unit `1/s`."""
+_NEAR_FIGURE: Final = re.compile(r"\s*[^\w\s]*[0-9]\S*\s*")
+"""A value such as `12a` or `<0.5`."""
 _CODE: Final = re.compile(r"[^\s0-9]*[0-9]\S*")
 """One word with a digit, such as `A17`. A list of ids that are mostly numbers can end with one."""
-_SYNTAX: Final = re.compile(r"[\\.^$*+?{}\[\]|()]|^-")
+_QUOTED: Final = re.compile(r'"[^"]*"')
+_AMOUNT: Final = re.compile(r"(?<!\w)-?[0-9]+(?:[.,][0-9]+)*(?!\w)")
+_escaped: Final = partial(re.compile(r"[\\.^$*+?{}\[\]|()]|^-").sub, r"\\\g<0>")
 _PATTERN_TEXT_MAX: Final = 2_000
 
 
@@ -147,13 +150,21 @@ def skip_flag(text: str, separator: str, *, is_like_rows: bool = False) -> str:
     Args:
         is_like_rows: whether only its figures may tell the row from the data. The pattern then fits no others.
     """
-    text, parts = text.removesuffix("\n"), []
-    for index, part in enumerate(text[:_PATTERN_TEXT_MAX].split('"')):
-        marks = ".," if index % 2 else ".,".replace(separator, "")  # A figure must not reach into the next cell.
-        pieces = [part] if is_like_rows else re.split(rf"(?<!\w)-?[0-9]+(?:[{marks}][0-9]+)*(?!\w)", part)
-        parts.append(f"-?[0-9{marks}]+".join(_SYNTAX.sub(r"\\\g<0>", piece) for piece in pieces))
-    pattern = "".join(each if each.isprintable() else ascii(each)[1:-1] for each in '"'.join(parts))
+    text = text.removesuffix("\n")
+    cells = re.split(f"({_QUOTED.pattern}|{re.escape(separator)})", text[:_PATTERN_TEXT_MAX])
+    pattern = "".join(_escaped(cell) if is_like_rows else _varied(cell, separator) for cell in cells)
+    pattern = "".join(each if each.isprintable() else ascii(each)[1:-1] for each in pattern)
     return "--skip-matching " + shlex.quote(pattern + ("(?s:.*)" if len(text) > _PATTERN_TEXT_MAX else ""))
+
+
+def _varied(cell: str, separator: str) -> str:
+    """Return the pattern of a cell with any figures. Between commas, an amount gains quotes when it reaches 1,000."""
+    is_quoted = _QUOTED.fullmatch(cell)
+    pieces = list(map(_escaped, _AMOUNT.split(cell[1:-1] if is_quoted else cell)))
+    bare, quoted = f"-?[0-9{'.,'.replace(separator, '')}]+".join(pieces), f'"{"-?[0-9.,]+".join(pieces)}"'
+    if separator == "," and len(pieces) == 2 and "," not in bare:
+        return f"({bare}|{quoted})"
+    return quoted if is_quoted else bare
 
 
 def _is_text(cell: str) -> bool:

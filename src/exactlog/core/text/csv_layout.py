@@ -106,7 +106,7 @@ def find_layout(
     if options.columns:
         return CsvLayout(separator, first.line, options.columns, has_spaces, options.columns, has_header=False)
     if options.skip_lines is None:
-        _reject_narrower_table(list(_sample(lines[: first.line - 1], separator, 0, options)), first)
+        _reject_narrower_table(list(_sample(lines[: first.line - 1], separator, 0, options)), rows)
         _reject_doubtful_header(lines, separator, rows, options)
     if width == 1 and options.separator is None:
         _reject_spaced_table(lines, options)
@@ -247,23 +247,29 @@ def _is_units(row: Row, data: Sequence[Row]) -> bool:
     return len(_labels(row, data)) > (0 if "" in row.cells else 1)
 
 
-def _reject_narrower_table(titles: list[Row], header: Row) -> None:
+def _reject_narrower_table(titles: list[Row], rows: list[Row]) -> None:
     """Raise `InputError` if the lines above the header may be the start of a table that gained columns.
 
     A plain title also has several lines of one cell. Those need more evidence: a column's name, or several figures.
     """
-    titles = [row for row in titles if not _DECLARATION.fullmatch(row.text)]
+    header, titles = rows[0], [row for row in titles if not _DECLARATION.fullmatch(row.text)]
     lines = titles[:1] + [row for row in titles[1:] if not row.text.startswith("#")]  # Only a header can be a comment.
     extents = [row.extent for row in lines if row.extent > 1]
     widths = [len(row.cells) for row in lines if 1 < len(row.cells) < header.extent]
     has_name = any(row.cells[0].strip() and row.cells[0] in header.cells for row in lines[:-1])
     has_figures = sum(bool(FIGURE.fullmatch(row.cells[0])) for row in lines) > 1
     if has_name or has_figures or any(len(set(each)) < len(each) for each in (extents, widths)):
-        raise InputError(
-            f"the lines above line {header.line} may be a title, or a table with fewer columns",
-            hint=f"If the header is in line {header.line}, below a title, pass --skip-lines {header.line - 1}. "
-            + _SPLIT_HINT,
-        )
+        hint = _title_hint(header)
+        if _is_data(rows):
+            hint = (
+                f"Line {header.line} looks like a row. If the table gains columns there, add their names to its header "
+                f"and pass --allow-short-rows. --skip-lines {header.line - 1} would drop all lines above it."
+            )
+        raise InputError(f"the lines above line {header.line} may be a title, or a table with fewer columns", hint=hint)
+
+
+def _title_hint(header: Row) -> str:
+    return f"If the header is in line {header.line}, below a title, pass --skip-lines {header.line - 1}. {_SPLIT_HINT}"
 
 
 def _reject_doubtful_header(lines: list[str], separator: str, rows: list[Row], options: CsvOptions) -> None:
@@ -408,9 +414,7 @@ def _other_header_hint(width: int, data: Sequence[Row]) -> str | None:
         return None
     first, *below = (row for row in data if len(row.cells) == usual)
     if _labels(first, below):
-        return (
-            f"If the header is in line {first.line}, below a title, pass --skip-lines {first.line - 1}. {_SPLIT_HINT}"
-        )
+        return _title_hint(first)
     if len(counts) == 1 and below and min(row.extent for row in data) > width:
         count = _width([first, *below])
         return f"If the header lacks names, pass --skip-lines {first.line - 1} and --columns with {count} names."

@@ -82,7 +82,7 @@ def test_ordinary_file_needs_no_flag(text, rows, size):
         ("a,b\nx,1\nNote: all,\n in tons,\n", "--skip-matching", {"skip_matching": ("Note.*", " in.*")}, [["x", "1"]]),
         ("a,b\nx,1\n\nAnn Lee,\n", "--doubtful-rows keep", {"doubtful_rows": "keep"}, [["x", "1"], ["Ann Lee", ""]]),
         ("1.5 2\n3 4\n", "--separator ' '", {"separator": " ", "columns": ("a", "b")}, [["1.5", "2"], ["3", "4"]]),
-        ("a,b\nx,1\nTotal,1", "--skip-matching 'Total,-?[0-9.]+'", {"skip_matching": ("Total,1",)}, [["x", "1"]]),
+        ("a,b\nx,1\nTotal,1", "--skip-matching 'Total,(", {"skip_matching": ("Total,1",)}, [["x", "1"]]),
         ("a,b\nx,1\nTotal,1\n", "--doubtful-rows keep", {"doubtful_rows": "keep"}, [["x", "1"], ["Total", "1"]]),
         (SPARK, "--quoting backslash", {"quoting": "backslash"}, [["1", r"C:\tmp\x"], ["2", r"C:\a, b"]]),
         (SPARK, "--quoting double", {"quoting": "double"}, [["1", r"C:\tmp\x"], ["2", r"C:\\a, b"]]),
@@ -233,7 +233,7 @@ def test_count_of_lines_leaves_out_a_possible_row_only_if_it_matches_a_pattern(t
 
 def test_pattern_for_a_footer_that_looks_like_the_rows_fits_no_other_figures():
     assert cells_after_hints("a,b\n1,2\n3,4\n4,6\n", skip_footer=1) == [["1", "2"], ["3", "4"]]
-    assert hinted_patterns(PRICES + "Razem,,13.50\n", skip_footer=1) == ("Razem,,-?[0-9.]+",)
+    assert hinted_patterns(PRICES + "Razem,,13.50\n", skip_footer=1) == ('Razem,,(-?[0-9.]+|"-?[0-9.,]+")',)
 
 
 @pytest.mark.parametrize("size", [1, None])
@@ -418,6 +418,8 @@ def test_tsv_is_split_at_tabs_only_if_they_fit(text, rows):
     [
         ("Total,,13.50", "Total,,-7", "Total,5,7"),
         ('Total,,"1,350.00 $"', 'Total,,"12,001,350.25 $"', "Totals,,1"),
+        ('Total,,"1,204.00"', "Total,,5.00", "Total,5,7"),
+        ("Total,,$5.00", 'Total,,"$1,204.00"', "Total,1,$204.00"),
         ("Total,it's\t(net),13.50", "Total,it's\t(net),1", "Total,it's net,1"),
         ('"Note: as of\n2025-03-01",,', '"Note: as of\n2026-11-30",,', "Note,,"),
     ],
@@ -506,6 +508,27 @@ def test_several_lines_of_one_width_above_a_wider_header_need_skip_lines(narrow,
     if size is None:  # The first lines from a pipe can fix a narrow layout, and the wider header then does not fit.
         assert f"--skip-lines {narrow.count('\n')}." in caught.value.hint
     assert len(cells(text, size, skip_lines=narrow.count("\n"))) == 2
+
+
+def test_hint_for_a_longer_row_without_a_header_names_the_flags_that_read_it():
+    text = "1,a\n2,b,c\n"
+
+    with pytest.raises(InputError) as caught:
+        cells(text, columns=("x", "y"))
+
+    assert "--allow-short-rows and --columns with 3 names" in caught.value.hint
+    assert cells(text, columns=("x", "y", "z"), allows_short_rows=True) == [["1", "a", ""], ["2", "b", "c"]]
+
+
+def test_hint_for_rows_that_gain_columns_without_a_new_header_keeps_every_row():
+    rows = "1,tea\n2,cake\n3,soup,1,2\n4,pie,1,2\n5,jam,2,3\n"
+
+    with pytest.raises(InputError) as caught:
+        cells("id,item\n" + rows)
+
+    assert "pass --skip-lines" not in caught.value.hint
+    assert "add their names to its header and pass --allow-short-rows" in caught.value.hint
+    assert [row[0] for row in cells("id,item,count,price\n" + rows, allows_short_rows=True)] == list("12345")
 
 
 @pytest.mark.parametrize(
