@@ -45,7 +45,7 @@ class Relay:
         name: str,
         takeover_s: float,
         poll_s: float,
-        clock: Clock | None,
+        clock: Clock | None = None,
     ) -> None:
         with naming_missing_extra():
             import_module("confluent_kafka")
