@@ -69,6 +69,10 @@ class ConfluentFace:
                 found.append(Read(message.partition(), message.offset(), message.value()))
         return found
 
+    async def write(self, producer, topic, value):
+        producer.produce(topic, value)
+        assert await asyncio.to_thread(producer.flush, PATIENCE_S) == 0
+
     async def take_part(self, consumer):
         """Poll once, so that the consumer can take part in a rebalance."""
         await asyncio.to_thread(consumer.poll, 0.05)
@@ -129,6 +133,9 @@ class AiokafkaFace:
                 continue
             found += [Read(r.partition, r.offset, r.value) for batch in batches.values() for r in batch]
         return found
+
+    async def write(self, producer, topic, value):
+        await producer.send_and_wait(topic, value)
 
     async def take_part(self, consumer):
         """Sleep briefly, because aiokafka rebalances in the background."""

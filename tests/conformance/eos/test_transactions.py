@@ -215,14 +215,38 @@ async def test_block_without_offsets_for_new_input_aborts_and_rewinds(shop):
     assert len(await shop.face.read(consumer, 6)) == 6
 
 
-async def test_block_without_offsets_or_output_passes_although_its_consumer_has_moved(shop):
+async def test_block_without_offsets_rejects_output_that_bypassed_its_send(shop):
     producer, consumer = await shop.producer(), await shop.consumer()
-    await shop.face.read(consumer, 6)
+    first, *_ = await shop.face.read(consumer, 6)
 
-    async with transaction(producer, consumer):
-        pass
+    with pytest.raises(ConfigError, match="not told which records"):
+        async with transaction(producer, consumer):
+            await shop.face.write(producer, shop.invoices, first.value)
 
-    assert shop.committed() == NOTHING
+    assert (shop.sent(), shop.committed()) == ([], NOTHING)
+    assert len(await shop.face.read(consumer, 6)) == 6
+
+
+@pytest.mark.parametrize("later", [[], [b"a", b"b", b"c", b"d"]], ids=["idle", "new input"])
+async def test_block_without_offsets_passes_after_a_marker_and_takes_no_later_record(shop, later):
+    producer, consumer = await shop.producer(), await shop.consumer()
+    async with transaction(producer) as txn:
+        await txn.send(shop.orders, b"last", partition=0)
+    async with transaction(producer, consumer) as txn:
+        await shop.work(txn, consumer, count=7)
+    client = txn._client
+    async with asyncio.timeout(PATIENCE_S):
+        while client.read_positions()[shop.orders, 0] < 5:  # the marker is at offset 4
+            assert await client.poll(timeout_s=PATIENCE_S) is None
+            await asyncio.sleep(0.01)
+    shop.judge.fill(shop.orders, later, partitions=2)
+
+    for _ in range(2):
+        async with transaction(producer, consumer):
+            pass
+
+    assert shop.committed() == [4, 3]
+    assert sorted(record.value for record in await shop.face.read(consumer, len(later))) == later
 
 
 async def test_block_without_offsets_commits_its_output_if_the_consumer_has_read_nothing_new(shop):
