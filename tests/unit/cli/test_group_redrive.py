@@ -341,3 +341,6 @@ def test_manual_gets_the_letters_of_a_renamed_group_handled_once(exactlog_broker
 
     assert (values("invoices"), values("parcels")) == (b"badce", b"acd")
     assert "billing" not in redrive("invoicing").value["note"]
+    assert run("group", "delete", "invoicing", "--yes").code == 0
+    process("invoicing", "rebuilt")
+    assert values("rebuilt") == b"abcd"

@@ -89,12 +89,12 @@ def pass_header(group: str, sources: Sequence[Source]) -> tuple[str, bytes]:
     return PASS_HEADER, f"1 {listed} {group}".encode()
 
 
-def sources_in(headers: Sequence[tuple[str, bytes | None]], group: str) -> list[Source] | None:
-    """Return the sources that the last such header names for a group, or None if there is no such header."""
+def sources_in(headers: Sequence[tuple[str, bytes | None]], group: str | None) -> list[Source] | None:
+    """Return the sources that the last such header names for a group, or for any. Return None without a header."""
     for name, value in reversed(headers):
         if name == PASS_HEADER:
             match (value or b"").decode(errors="replace").split(" ", 2):
-                case ["1", listed, named_group] if named_group == group:
+                case ["1", listed, named_group] if group in {None, named_group}:
                     found = filter(None, map(_SOURCE.fullmatch, listed.split(",")))
                     return [Source(at[1], at[2] or None, at[3], int(at[4]), int(at[5])) for at in found]
                 case _:

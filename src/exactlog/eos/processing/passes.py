@@ -44,11 +44,13 @@ class Passes:
 
     def sources_of(self, record: Record, headers: Sequence[Header]) -> list[Source]:
         """Return the records that have caused a copy of this group, or none for any other record."""
-        if (sources := sources_in(headers, self._group)) is not None:
+        is_redriven = redriven_for(headers, topic=record.topic()) == self._group
+        # A record that was handed over after a rename still has the group's old name beside its sources.
+        if (sources := sources_in(headers, None if is_redriven else self._group)) is not None:
             return sources
         if self._delays.step_of(record.topic()) and (retry := decode_retry_headers(headers)):
             return [Source(_UNNAMED, None, *retry[0][:3])]
-        if redriven_for(headers, topic=record.topic()) == self._group:  # only a whole pass is sure to cover its source
+        if is_redriven:  # only a whole pass is sure to cover its source
             return [Source(_UNNAMED, None, *partition_of(record), 0)]
         return []
 
