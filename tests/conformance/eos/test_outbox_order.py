@@ -8,9 +8,9 @@ from types import SimpleNamespace
 import pytest
 
 from exactlog.eos import ConfigError, Outbox, Processor
-from exactlog.eos.outbox import rejections, timestamps
+from exactlog.eos.outbox import rejections, row_search, timestamps
 from tests.conformance.eos import outboxes
-from tests.conformance.eos.outboxes import Shop, on_postgres, on_sqlite
+from tests.conformance.eos.outboxes import MARKS, Shop, alter, on_postgres, on_sqlite
 
 url, shop, broker, start = outboxes.url, outboxes.shop, outboxes.broker, outboxes.start
 
@@ -136,3 +136,20 @@ def test_keys_that_visit_the_topics_in_one_order_share_their_steps():
     steps = timestamps.steps_of(rows)
 
     assert (len(steps), steps[:4], max(steps)) == (10_000, [0, 1, 2, 3], 21)
+
+
+@on_sqlite
+@pytest.mark.parametrize(("limited", "limit"), [("usage", "1000"), (MARKS, "500")])
+def test_valid_rows_keep_their_order_if_their_batch_is_too_large(shop, broker, monkeypatch, limited, limit):
+    monkeypatch.setattr(row_search, "RUN_S", 0)
+    shop.drain(broker)
+    alter(broker, limited, {"max.message.bytes": limit})
+    with shop.transaction() as db:
+        for number in range(63):
+            topic = "usage" if number % 21 else "prices"
+            shop.outbox.send(db, topic, f"{number // 21 * 2 + (topic == 'usage'):<200}", key=number)
+    shop.execute("UPDATE exactlog_outbox SET created_ms = number * 1000")
+
+    shop.drain(broker)
+
+    assert handled(broker) == [0, *[1] * 20, 2, *[3] * 20, 4, *[5] * 20]

@@ -35,6 +35,10 @@ class TopicRejectedError(OutputRejectedError):
     """A topic of the batch is missing or denied, so it would reject every record."""
 
 
+class MarkTooLargeError(AbortedError):
+    """The mark lists more rows than its topic's size limit allows, so no row is at fault."""
+
+
 class MarkedLog:
     """The clients of one turn. After any error the turn ends, because only a new producer settles the transaction.
 
@@ -234,6 +238,8 @@ class MarkedLog:
             topic, error = None, self.producer.abortable_error() or error
         if error.name() not in _REJECTIONS or not outputs:
             return KafkaException(error)
+        if error.name() in TOO_LARGE and topic == self._topic and len(outputs) > 1:
+            return MarkTooLargeError(f"the mark of {len(outputs)} rows is too large for {topic}")
         if error.name() in TOO_LARGE and self.producer.shrink_batches(topic, outputs):
             return AbortedError(f"cannot send to {topic}: {error.str()}; the producer now sends smaller batches")
         return _rejection(error)
