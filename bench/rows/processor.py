@@ -196,7 +196,12 @@ ROWS: Final = (
             ("pydantic", "as pydantic models", _copying("pydantic", times=5), _LOOP),
             ("lists", "in lists of dicts", _copying("lists", times=5), _LOOP),
             ("untyped", "with a handler that calls `json` itself", _copying("untyped", times=5), _LOOP),
-            ("large", "of 10 KB", *(_copying(side, orders=20_000, lines=100) for side in ("processor", "by-hand"))),
+            (
+                "large",
+                "of 10 KB",
+                _copying("processor", orders=20_000, lines=100),
+                _copying("by-hand", orders=20_000, lines=100),
+            ),
         ]
     ),
     Row(
