@@ -157,6 +157,15 @@ def test_class_that_cannot_be_resolved_or_decoded_fails_at_the_start():
             shown_to(kind)
 
 
+@pytest.mark.parametrize("kind", [Line, LineModel, Sale, dict[str, int]])
+def test_function_for_the_other_argument_fails_at_the_start(kind):
+    with pytest.raises(ConfigError, match="handle_batch= passes a list"):
+        shown_to(kind, takes_lists=True)
+    for each in (list[kind], Sequence[kind]):
+        with pytest.raises(ConfigError, match="handle= passes one record"):
+            shown_to(each)
+
+
 def bill(line: Line, transaction):
     transaction.send("invoices", {"cents": int(line.price * 100), "for": transaction.record.key().decode()})
 

@@ -7,7 +7,7 @@ fit takes the path of any other failure: in a list, halving finds its record.
 import inspect
 import re
 from annotationlib import Format, ForwardRef
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from functools import cache, partial
 from types import NoneType
 from typing import Any, Final, evaluate_forward_ref, get_args, get_origin
@@ -62,9 +62,10 @@ def combined(functions: Handler | Mapping[str, Handler], *, takes_lists: bool) -
 def _decoding(function: Handler, *, takes_lists: bool) -> Handler:
     """Return a function of messages, which is the user's own unless it takes values."""
     kind = _first_annotation(function)
+    _check_plurality(kind, takes_lists=takes_lists)
     if takes_lists:
-        [kind, *_] = get_args(classes_in(kind)[0]) or [None]
-    classes = [get_origin(each) or each for each in classes_in(kind) if each not in (None, NoneType)]
+        kind = _item_of(kind)
+    classes = _classes_of(kind)
     if not any(map(_is_value_class, classes)):
         return function
     name = " | ".join(getattr(each, "__name__", str(each)) for each in classes)
@@ -92,6 +93,29 @@ def _decoding(function: Handler, *, takes_lists: bool) -> Handler:
 
     handler: Handler = with_values if takes_lists else with_value
     return inspect.markcoroutinefunction(handler) if is_async(function) else handler
+
+
+def _classes_of(kind: Any) -> list[Any]:
+    return [get_origin(each) or each for each in classes_in(kind) if each not in (None, NoneType)]
+
+
+def _item_of(kind: Any) -> Any:
+    return next(iter(get_args(classes_in(kind)[0])), None)
+
+
+def _check_plurality(kind: Any, *, takes_lists: bool) -> None:
+    """Reject a function that is meant for the other argument. It would get messages, and fail on every record."""
+    classes = _classes_of(kind)
+    if takes_lists and any(map(_is_value_class, classes)):
+        raise ConfigError(
+            "handle_batch= passes a list, but the function's annotation is that of one value",
+            hint="Pass the function as handle=, or annotate its parameter as a list, such as list[Order].",
+        )
+    if not takes_lists and classes in ([list], [Sequence]) and any(map(_is_value_class, _classes_of(_item_of(kind)))):
+        raise ConfigError(
+            "handle= passes one record, but the function's annotation is a list",
+            hint=f"Pass the function as handle_batch=. A value that is a JSON array is not decoded. {_MESSAGE_HINT}",
+        )
 
 
 def _decode_slowly(decode: Callable[[bytes], object], name: str, content: bytes | None) -> object:
