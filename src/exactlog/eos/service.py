@@ -29,10 +29,16 @@ class Service:
         workers: the processors and relays.
         follow: if false, they run in rounds until one handles nothing, because one's output may be another's input.
         prepare: returns a block for each worker, which is entered before its first run and left after its last.
+        create_inputs: is called in a thread if only a missing input is left. If it returns true, the rounds continue.
     """
 
     def __init__(
-        self, workers: Iterable[object], *, follow: bool, prepare: Callable[[Worker], AbstractContextManager[object]]
+        self,
+        workers: Iterable[object],
+        *,
+        follow: bool,
+        prepare: Callable[[Worker], AbstractContextManager[object]],
+        create_inputs: Callable[[Sequence[Processor]], bool] = lambda _processors: False,
     ) -> None:
         self.workers = list(dict.fromkeys(map(_checked, workers)))
         if not self.workers:
@@ -40,6 +46,7 @@ class Service:
         self.round_count = 0
         self._follow = follow
         self._prepare = prepare
+        self._create_inputs = create_inputs
         self._is_stopping = False
         self._tasks: list[asyncio.Task[BaseException | None]] = []
 
@@ -83,7 +90,9 @@ class Service:
             error = await self._run_together(relays) or await self._run_together(processors)
             if self._is_stopping:
                 return None if isinstance(error, MissingInputError) else error
-            if _call_count(processors) == before:
+            if _call_count(processors) == before and not (
+                isinstance(error, MissingInputError) and await asyncio.to_thread(self._create_inputs, processors)
+            ):
                 return error
 
     async def _run_together(self, workers: Sequence[Worker]) -> BaseException | None:

@@ -99,7 +99,8 @@ class AsyncBroker:
     async def run(self, *workers: object, timeout_s: float = 30) -> None:
         """See `Broker.run`. Async handlers run on the caller's event loop."""
         check_number("timeout_s", timeout_s)
-        service = worker_runs.service_of(workers, self._broker.client_config(), self.clock)
+        complete = self._broker._complete_inputs  # noqa: SLF001
+        service = worker_runs.service_of(workers, self._broker.client_config(), self.clock, complete)
         outcome = service.start(asyncio.get_running_loop())
         try:
             await asyncio.to_thread(worker_runs.finish, service, outcome, timeout_s=timeout_s)

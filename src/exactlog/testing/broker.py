@@ -24,6 +24,7 @@ from exactlog.core.config.definition import ConfigValue, format_config_value
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ConfigError, ExactlogError, KafkaError
+from exactlog.core.model.topic_name import reason_name_is_invalid
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.node.clock import SystemClock
 from exactlog.node.config import load_config
@@ -351,12 +352,13 @@ class Broker:
 
         For this call only, they use this broker's address, security and clock. It never advances the clock, so a
         delayed record waits for a later call. If a worker fails, the others stop, and its error is raised.
+        If only some of a processor's input topics exist, the others are created.
 
         Raises:
             TimeoutError: they have not finished after `timeout_s`. The message says what each one waits for.
         """
         check_number("timeout_s", timeout_s)
-        service = worker_runs.service_of(workers, self.client_config(), self.clock)
+        service = worker_runs.service_of(workers, self.client_config(), self.clock, self._complete_inputs)
         __tracebackhide__ = True
         worker_runs.finish(service, service.start(), timeout_s=timeout_s)
 
@@ -452,6 +454,24 @@ class Broker:
             return self._call(work)
         except TimeoutError as error:
             raise TimeoutError(f"{error}{blocked_loop_advice(f'broker.{method}')}") from None
+
+    def _complete_inputs(self, topics: Sequence[str]) -> bool:
+        """Create a processor's missing topics, because a test rarely writes to all, and return whether there were any.
+
+        If none exists, the test has misspelled or forgotten its input, so that stays an error. So does a pattern.
+        """
+        names = [each for each in topics if reason_name_is_invalid(each) is None]
+
+        async def create() -> bool:
+            services = self._running_node().services
+            missing = [name for name in names if services.topics.by_name(name) is None]
+            if missing == names:
+                return False
+            for name in missing:
+                await _create_directly(services, name, self._config.num_partitions, {})
+            return bool(missing)
+
+        return self._call(create)
 
     def _group_progress(self, group: str, topics: Sequence[str]) -> group_progress.GroupProgress:
         return self._call(lambda: group_progress.observe(self._running_node().services, group, topics))

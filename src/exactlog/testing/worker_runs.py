@@ -1,12 +1,13 @@
 """Runs a test's processors and relays against its broker, for `Broker.run`."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import Future, wait
 from typing import TYPE_CHECKING, Any, Final
 
 from exactlog.core.model.clock import Clock
 
 if TYPE_CHECKING:
+    from exactlog.eos.processing.processor import Processor
     from exactlog.eos.service import Service
 
 # ruff: noqa: SLF001  these members of the workers are not for users
@@ -15,10 +16,18 @@ _STOP_TIMEOUT_S: Final = 15.0
 """In an outage, a stop takes a transaction's timeout. A blocked handler never lets its worker stop."""
 
 
-def service_of(workers: Iterable[object], config: Mapping[str, Any], clock: Clock) -> Service:
+def service_of(
+    workers: Iterable[object], config: Mapping[str, Any], clock: Clock, complete: Callable[[Sequence[str]], bool]
+) -> Service:
+    """Return a service for a test broker. `complete` gets a processor's topics, and says whether it created any."""
     from exactlog.eos.service import Service  # noqa: PLC0415  every pytest run imports this module
 
-    return Service(workers, follow=False, prepare=lambda worker: worker._redirected(config, clock))
+    def create_inputs(processors: Sequence[Processor]) -> bool:
+        return sum(complete(each._job.options.topics) for each in processors) > 0
+
+    return Service(
+        workers, follow=False, prepare=lambda worker: worker._redirected(config, clock), create_inputs=create_inputs
+    )
 
 
 def finish(service: Service, outcome: Future[BaseException | None], *, timeout_s: float) -> None:

@@ -89,6 +89,37 @@ def test_input_that_stays_missing_is_an_error_after_the_other_work(broker):
     assert values(broker, "invoices") == [b"tea"]
 
 
+@pytest.mark.parametrize("security", [False, True])
+def test_topics_that_a_test_leaves_unused_are_created(security):
+    def place(_order, transaction):
+        transaction.send("timeouts", "tea")
+
+    def expire(timeout, transaction):
+        transaction.send("cancelled", timeout.value())
+
+    books = Processor(
+        group="books", handle={"orders": place, "payments": place, "timeouts": expire}, delays_s={"timeouts": 600}
+    )
+    with Broker(security=security, config={"num.partitions": 2}) as broker:
+        broker.produce("orders", "tea")
+        broker.run(books, timeout_s=TIMEOUT_S)
+        assert (values(broker, "timeouts"), values(broker, "cancelled")) == ([b"tea"], [])
+
+        broker.produce("payments", "jam", partition=1)
+        broker.clock.advance_ms(600_000)
+        broker.run(books, timeout_s=TIMEOUT_S)
+        assert values(broker, "cancelled") == [b"tea"]
+
+
+def test_pattern_without_a_topic_stays_an_error(broker):
+    broker.produce("orders", "tea")
+
+    with pytest.raises(ConfigError, match=r"no topic \^refunds"):
+        broker.run(
+            Processor(group="books", topics=["orders", "payments", "^refunds"], handle=print), timeout_s=TIMEOUT_S
+        )
+
+
 def failing(error, **options):
     def handle(_record, _transaction):
         raise error
