@@ -15,6 +15,7 @@ from exactlog.pipeline.schema import COLUMN_NAMES, KAFKA_COLUMNS
 from exactlog.pipeline.typed.json_objects import load_object, select_objects
 from exactlog.pipeline.typed.shapes import Fields, fields_ddl
 from exactlog.pipeline.typed.value_schema import ValueSchemaError, log_column_name
+from exactlog.type_preparation import prepared
 
 _WATCHED: Final = frozenset({*COLUMN_NAMES, *(column.name.lower() for column in KAFKA_COLUMNS)}) - {"value"}
 
@@ -83,7 +84,7 @@ def _all_have(objects: list[bytes], names: Collection[str]) -> bool:
     """Return whether all are valid JSON and have these fields. It is much faster than parsing each one."""
     required = msgspec.defstruct("Required", [(name, msgspec.Raw) for name in names], gc=False)
     try:
-        msgspec.json.Decoder(required).decode_lines(b"\n".join(objects))
+        msgspec.json.Decoder(prepared(required)).decode_lines(b"\n".join(objects))
     except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         return False
     return True
