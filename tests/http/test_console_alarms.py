@@ -154,6 +154,28 @@ def test_open_transaction_counts_after_seconds_for_a_member_and_after_minutes_wi
         wait_until(lambda: alarms(http) == {})
 
 
+@in_browser
+@pytest.mark.parametrize("width", WIDTHS)
+def test_group_page_shows_its_waiting_letters_and_its_members_partitions(broker, http, page, expect, width):
+    processor = shop(broker, "billing", handle=fail, retries=0, dead_letter_topic="failed")
+    produce(broker, "billing-orders")
+    add_processor_letter(broker, "failed", b"tea", group="other")
+    page.set_viewport_size({"width": width, "height": 900})
+    with running(processor):
+        wait_until(lambda: "billing" in alarms(http))
+        page.goto("/")
+
+        press(page, "billing", "link")
+
+        members = page.get_by_role("region", name="Members")
+        expect(members).to_contain_text("billing-orders:0")
+        assert members.evaluate("table => table.scrollWidth <= table.clientWidth")
+        press(page, "1 dead letter waits", "link")
+        expect(page.locator("tbody .reason")).to_contain_text(["the provider is down"])
+    redrive(broker, "billing", "failed")
+    assert "dead letter waits" not in text_of(http, "/group?id=billing")
+
+
 def test_scheduled_job_is_late_only_while_it_runs_or_once_it_runs_as_a_service(broker, http):
     def hang(record, transaction):
         may_finish.wait(60)
@@ -211,6 +233,7 @@ def test_letters_of_a_share_group_wait_until_they_are_corrected_redriven_or_dele
         queue = JobQueue(broker, raw)
         queue.fail(b"a", b"b", b"c")
         assert alarms(http) == {queue.group: "3 dead letters wait"}
+        assert "3 dead letters wait" in text_of(http, f"/group?id={queue.group}")
         correction(http, queue, 1, "B")()
         assert alarms(http) == {queue.group: "2 dead letters wait"}
         letters = TopicPartition(queue.letter_topic.name, 0)

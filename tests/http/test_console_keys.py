@@ -49,7 +49,8 @@ def test_key_is_followed_through_its_retry_to_its_dead_letter(broker, http, page
     rows = ["visits:0 at 0", "shop-orders:0 at 0", "shop.exactlog-retry-1:0 at 0", "failed:0 at 0"]
     expect(page.locator("tbody th")).to_have_text(rows)
     expect(page.locator("tbody tr").nth(2)).to_contain_text("retry 1")
-    expect(page.locator("tbody tr").last).to_contain_text(re.compile("dead letter.*the provider is down", re.DOTALL))
+    expect(page.locator("tbody tr").last).to_contain_text("dead letter of shop")
+    expect(page.locator("tbody .reason")).to_contain_text(["the provider is down"] * 2)
     expect(page.locator("#searched")).to_contain_text("Topics searched completely: 5.")
     expect(page.locator("#unsearched p")).to_have_count(0)
     assert page.locator(".scroll").evaluate("table => table.scrollWidth <= table.clientWidth")
@@ -78,6 +79,16 @@ def test_user_follows_a_key_only_through_readable_topics(browser, expect):
             expect(page.locator("#searched")).to_contain_text("you may not read, and that were left out: 1.")
             assert not re.search("salaries|secrets", page.content())
             assert page.goto(f"{page.url}&only=secrets").status == 403
+
+
+def test_line_omits_the_pass_header_and_the_record_page_has_it(broker, http):
+    write(broker, "timeouts", NewRecord(b"tea", b"7", [("exactlog.pass", b"internal"), ("shop", b"Paris")]))
+
+    lines, record = (http.get(f"/topics/timeouts/{each}?{FIRST}").body for each in ("key", "record"))
+
+    assert b"Paris" in lines
+    assert b"exactlog.pass" not in lines
+    assert b"exactlog.pass" in record
 
 
 def test_letter_without_a_copy_is_found_by_its_job(broker, http):

@@ -58,6 +58,11 @@ def steps_header(steps_ms: Sequence[int]) -> Header:
     return _STEPS_HEADER, ",".join(map(str, steps_ms)).encode()
 
 
+def retry_error_in(headers: Sequence[Header]) -> bytes | None:
+    """Return the error of the attempt that wrote a retry record."""
+    return dict(headers).get(_ERROR_HEADER)
+
+
 def steps_in(headers: Sequence[Header]) -> list[int]:
     """Return the delays in milliseconds that a retry record was written with, or none if it does not name them."""
     value = dict(headers).get(_STEPS_HEADER) or b""

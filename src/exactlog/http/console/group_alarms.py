@@ -5,7 +5,7 @@ coordinators' memory, sends no request for a group, and reads a log only at a po
 """
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from functools import cache
 
 from msgspec import Struct
@@ -20,9 +20,11 @@ from exactlog.core.group.shard import GroupShard
 from exactlog.core.group.waiting import LATE_MS, PartitionBacklog, describe_waiting, watched_topics
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.ids import ZERO_UUID, TopicPartition
+from exactlog.http.console.dead_letters import letter_filter
 from exactlog.http.console.group_lag import USUAL_WAIT_MS, Blocker
 from exactlog.http.console.rendering import OPENING_WAIT_S
 from exactlog.http.exchange import Exchange, FirstTimes
+from exactlog.http.operations import letter_index
 from exactlog.http.operations.group_delays import first_timestamp_ms
 from exactlog.http.operations.group_positions import group_shards
 from exactlog.http.operations.group_waits import find_waits
@@ -32,13 +34,22 @@ from exactlog.http.operations.transactions import list_transactions
 from exactlog.storage.partition.partition_log import PartitionLog
 
 
+class WaitingLetters(Struct, frozen=True):
+    """A group's dead letters in one topic that wait for a redrive. `header` is the filter that finds its letters."""
+
+    topic: str
+    header: str
+    count: int
+    is_exact: bool
+
+
 class Alarm(Struct):
-    """Why one group needs help. `letters` has the number of its waiting dead letters, by topic."""
+    """Why one group needs help."""
 
     late_ms: int = 0
     has_lost: bool = False
     blocker: Blocker | None = None
-    letters: dict[str, int] = {}
+    letters: list[WaitingLetters] = []
     are_letters_blocked: bool = False
 
 
@@ -65,6 +76,29 @@ async def find_alarms(exchange: Exchange) -> Alarms:
     return Alarms(groups, sorted(finder.unattended), sorted(finder.unchecked))
 
 
+async def find_waiting_letters(
+    exchange: Exchange, is_wanted: Callable[[str], bool], *, has_processor: bool
+) -> tuple[dict[str, list[WaitingLetters]], set[str]]:
+    """Return the letters that the caller may read, by group, and the topics that were not read completely.
+
+    A processor's letters can be in any topic, and a share group's only in one that is enabled for them.
+    """
+    caller, server = exchange.caller, exchange.server
+    topics = [
+        each
+        for each in list_topics(caller)
+        if (has_processor or each.config.errors_deadletterqueue_group_enable)
+        and caller.allows(Operation.READ, ResourceType.TOPIC, each.name)
+    ]
+    await caller.open([key for each in topics for key in partitions_of(each)], wait_s=OPENING_WAIT_S)
+    counts, unread = await server.letters.count_pending(caller, server.pacer, topics, is_wanted)
+    letters: dict[str, list[WaitingLetters]] = {}
+    for (group_id, topic), count in sorted(counts.items()):
+        is_exact = count < letter_index.LETTERS_MAX and topic not in unread
+        letters.setdefault(group_id, []).append(WaitingLetters(topic, letter_filter(group_id), count, is_exact))
+    return letters, unread
+
+
 class _Finder:
     """One pass. Groups at the same position share what is read there."""
 
@@ -72,7 +106,7 @@ class _Finder:
         self.alarms: defaultdict[str, Alarm] = defaultdict(Alarm)
         self.unattended: list[str] = []
         self.unchecked: set[str] = set()
-        self._caller, self._server = exchange.caller, exchange.server
+        self._exchange, self._caller, self._server = exchange, exchange.caller, exchange.server
         self._now_ms = self._caller.services.clock.now_ms()
         self._topics = {each.name: each for each in list_topics(self._caller)}
         self._has_members: dict[str, bool] = {}
@@ -180,20 +214,12 @@ class _Finder:
                 self.alarms[group_id].blocker = blocker
 
     async def check_letters(self) -> None:
-        caller = self._caller
-        topics = [
-            each
-            for each in self._topics.values()
-            if (self._has_processor or each.config.errors_deadletterqueue_group_enable)
-            and caller.allows(Operation.READ, ResourceType.TOPIC, each.name)
-        ]
-        await caller.open(self._partitions(each.name for each in topics), wait_s=OPENING_WAIT_S)
         is_listed = self._has_members.__contains__
-        counts, unread = await self._server.letters.count_pending(caller, self._server.pacer, topics, is_listed)
+        letters, unread = await find_waiting_letters(self._exchange, is_listed, has_processor=self._has_processor)
         self.unchecked |= unread
-        for (group_id, topic), count in sorted(counts.items()):
-            self.alarms[group_id].letters[topic] = count
-        for group_id, _, _ in caller.services.groups.share_sessions.failures.blocked:
+        for group_id, waiting in letters.items():
+            self.alarms[group_id].letters = waiting
+        for group_id, _, _ in self._caller.services.groups.share_sessions.failures.blocked:
             if is_listed(group_id):
                 self.alarms[group_id].are_letters_blocked = True
 

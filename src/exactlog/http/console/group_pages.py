@@ -18,6 +18,7 @@ from exactlog.http.caller import Caller
 from exactlog.http.console import charts
 from exactlog.http.console.dead_letters import find_letter_topics
 from exactlog.http.console.forms import with_query_form
+from exactlog.http.console.group_alarms import find_waiting_letters
 from exactlog.http.console.group_lag import blockers_of, with_uncommitted
 from exactlog.http.console.queue_pages import queue_view
 from exactlog.http.console.rendering import (
@@ -171,6 +172,8 @@ async def _group(exchange: Exchange) -> Response:
     (group,) = await with_uncommitted(caller, [group])
     series = exchange.server.trends.lag.get(query.id)
     has_chart = series is None or all(map(caller.may_describe, series.topics))
+    is_processor = _is_processor(group)
+    letters, _ = await find_waiting_letters(exchange, lambda each: each == query.id, has_processor=is_processor)
     return render(
         exchange,
         "group",
@@ -181,7 +184,8 @@ async def _group(exchange: Exchange) -> Response:
         lag=charts.trend(series) if has_chart and not is_sink_record(query.id) else None,
         purpose_note=purpose_note(query.id),
         is_lag_report=is_lag_report(query.id),
-        is_processor=_is_processor(group),
+        is_processor=is_processor,
+        letters=letters.get(query.id, []),
         queue=await queue_view(exchange, group),
         may_reset=caller.allows(Operation.READ, ResourceType.GROUP, query.id),
         may_delete=caller.allows(Operation.DELETE, ResourceType.GROUP, query.id),

@@ -12,7 +12,8 @@ from starlette.responses import HTMLResponse, RedirectResponse, Response
 
 from exactlog import __version__
 from exactlog.core.group.limits import purpose_label
-from exactlog.core.group.retry_format import retry_step_of
+from exactlog.core.group.pass_format import PASS_HEADER
+from exactlog.core.group.retry_format import retry_error_in, retry_step_of
 from exactlog.core.model.authorization import ANONYMOUS
 from exactlog.http.console import change_events, charts, formats
 from exactlog.http.console.rights import Rights
@@ -157,4 +158,5 @@ def _environment() -> Environment:
     environment.filters.update({function.__name__: function for function in filters})
     environment.globals.update(version=__version__, missing=formats.MISSING, charts=charts)
     environment.globals.update(purpose_label=purpose_label, retry_step_of=retry_step_of, dead_letter_in=dead_letter_in)
+    environment.globals.update(retry_error_in=retry_error_in, PASS_HEADER=PASS_HEADER)
     return environment
