@@ -191,15 +191,27 @@ def test_forgotten_archive_counts_as_trimmed(archived, archive, tmp_path, capsys
     assert history(archived, archives=None) == numbers(9, 12)
 
 
-def test_forgetting_a_deleted_archive_keeps_the_one_that_was_begun_in_its_place(archived, archive, tmp_path):
+def test_location_that_has_lost_its_archive_takes_no_part_until_that_is_forgotten(archived, archive, tmp_path):
     shutil.rmtree(tmp_path / "first")
-    archive(9)
-    with pytest.raises(NotFoundError):
-        history(archived)
+
+    assert archive(9) == "not-found"
+    assert "should have offsets 0 to 6" in archive.messages
+    assert not (tmp_path / "first").exists()
 
     assert command(archived, "topic", "archives", "usage", "--forget", tmp_path / "first") == 0
-
+    assert command(archived, "topic", "trim", "usage", "--to", 9, "--archive", tmp_path / "first", "--yes") == 0
     assert history(archived) == numbers(7, 12)
+
+
+def test_moved_archive_takes_the_next_part_and_an_outdated_copy_does_not(archived, archive, tmp_path):
+    shutil.copytree(tmp_path / "first", tmp_path / "outdated")
+    (tmp_path / "first").rename(tmp_path / "moved")
+
+    assert archive(9, "moved") == [9]
+    assert archive(11, "outdated") == "not-found"
+
+    assert "should have offsets 7 to 8" in archive.messages
+    assert history(archived) == numbers(0, 12)
 
 
 def test_unreadable_archive_is_no_loss_that_can_be_accepted(archived, tmp_path, monkeypatch):

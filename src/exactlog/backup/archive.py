@@ -117,16 +117,20 @@ class TopicArchiver:
         Raises:
             UnsupportedError: such a topic cannot be archived.
             BackupConflictError: the location cannot take this range, or another archive has some of its records.
+            NotFoundError: the location lacks parts that the broker has recorded for it.
             LogChangedError: the location has other records at the topic's offsets.
         """
         described = await self._client.describe_topic(topic)
         if described.topic_id is None:
             raise UnsupportedError(f"cannot archive topic {topic}, because the broker reports no topic ids")
+        # Before the parts are listed, because a concurrent command writes its part first and then records it.
+        recorded = await load_archives(self._client, described.topic_id)
         await blocking(self._location.require_usable)
         parts = await blocking(self._location.parts)
         begun = await blocking(partial(self._location.unfinished, parts))
         if (first := parts[0].plan if parts else begun) is not None and first.topic != topic:
             raise BackupConflictError(f"{self._url} holds an archive of topic {first.topic}", hint=NEW_LOCATION)
+        self._require_recorded_parts(recorded, parts)
         await self._check_log(parts, begun)
         archives = await load_archives(self._client, described.topic_id)
         names = [TopicPartition(topic, each.partition) for each in described.partitions]
@@ -184,6 +188,22 @@ class TopicArchiver:
             known = {TopicPartition(job.topic, at): each for at, each in describe_location(self._url, parts).items()}
             await update_archives(self._client, job.topic_id, lambda archives: archives.record(known))
         return await self._client.delete_records(job.ends), records
+
+    def _require_recorded_parts(self, archives: TopicArchives, parts: Sequence[ArchivePart]) -> None:
+        """Raise `NotFoundError` if the location has lost parts, because it would probably lose the next one too."""
+        own_id = parts[0].plan.writer if parts else None
+        ends = {name: offsets.stop for part in parts for name, offsets in part.plan.offsets.items()}
+        for name, known in archives.known.items():
+            for each in known:
+                is_own = each.location_id == own_id
+                start = ends.get(name, each.start_offset) if is_own else each.start_offset
+                if each.location_id and (is_own or each.url == self._url) and start < each.end_offset:
+                    raise NotFoundError(
+                        f"topic {name.topic} was not trimmed, because {self._url} should have offsets {start} to "
+                        f"{each.end_offset - 1} of {name}, but they are not there",
+                        hint="Check that its disk is mounted. If the archive has moved, give --archive its new "
+                        f"location. If you have deleted it, run `{forgetting_command(name.topic, each.url)}`.",
+                    )
 
     def _find_held(
         self, parts: Sequence[ArchivePart], archives: TopicArchives, starts: Mapping[TopicPartition, int]

@@ -112,15 +112,10 @@ class TopicArchives:
                 known[:] = [each for each in known if each.location_id or each.end_offset - 1 not in new.offsets]
 
     def forget(self, url: str) -> None:
-        """Remove a location. If a new archive was begun in its place, that one stays until the next call."""
-        there = [each for known in self.known.values() for each in known if each.url == url and each.location_id]
-        kept = None
-        if len({each.location_id for each in there}) > 1:
-            kept = max(there, key=lambda each: each.end_offset).location_id
-        else:
-            self.claims = {name: claim for name, claim in self.claims.items() if claim[2] != url}
+        """Remove a location and its claims."""
+        self.claims = {name: claim for name, claim in self.claims.items() if claim[2] != url}
         for known in self.known.values():
-            known[:] = [each for each in known if each.url != url or each.location_id == kept]
+            known[:] = [each for each in known if each.url != url]
 
     def changes(self) -> list[tuple[int, TopicPartition, _Commit]]:
         """List the offsets to commit, each with its group's number. Empty metadata deletes an entry."""
