@@ -57,7 +57,7 @@ def erase(
         raise InvalidUsageError("--key is empty", hint="Check that the variable with the key is set.")
     wanted = [os.fsencode(key) for key in keys]
     if key_file is not None:
-        wanted += [line.encode() for line in decode_text(key_file.read()).split("\n") if line.strip()]
+        wanted += [key.encode() for line in decode_text(key_file.read()).split("\n") if (key := line.strip())]
     if not wanted:
         raise InvalidUsageError("there is no key to erase", hint="Pass --key KEY, or --key-file with one on each line.")
     eraser = KeyEraser(names, wanted, archives=archives, accept_loss=accept_loss, allow_remnants=allow_remnants)
