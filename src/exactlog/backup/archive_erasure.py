@@ -21,6 +21,7 @@ from exactlog.backup.uploader import Uploader
 from exactlog.backup.verify import verify_archive
 from exactlog.core.backup.backup_format import (
     CUTS,
+    DATA,
     Extent,
     Manifest,
     PartitionEntry,
@@ -28,6 +29,7 @@ from exactlog.core.backup.backup_format import (
     encode_manifest,
     print_cut_name,
 )
+from exactlog.core.deltalog.log_path import is_temporary_name, print_temporary_name
 from exactlog.core.group.key_filter import KeyFilter
 from exactlog.core.log.positions import EpochStart
 from exactlog.core.protocol.messages.delete_records import ErasureStatus, KeyErasure
@@ -59,9 +61,16 @@ def erase_from_part(store: ObjectStore, erasure: KeyErasure, *, progress: Callab
 
 
 def delete_old_cuts(store: ObjectStore) -> None:
-    """Delete every cut but the newest, and the objects that it does not use."""
+    """Delete every cut but the newest, the objects that it does not use, and a killed writer's temporary files.
+
+    A later cut's files stay, because another erasure may be writing them. They lack the records that this cut lacks.
+    """
     reader = BackupReader(store)
-    prune(reader, before_ms=reader.choose().time_ms)
+    newest = reader.choose()
+    prune(reader, before_ms=newest.time_ms)
+    later = print_temporary_name(print_cut_name(newest.number + 1)).removesuffix(".tmp")  # Names sort by cut.
+    if abandoned := [f"{DATA}/{name}" for name in store.sizes(DATA) if is_temporary_name(name) and name < later]:
+        store.delete(abandoned)
 
 
 class _Cut:
