@@ -2,6 +2,7 @@
 
 import io
 import json
+import os
 import shutil
 import sqlite3
 import sys
@@ -276,7 +277,7 @@ def test_dry_run_and_a_missing_confirmation_list_the_topics_and_change_nothing(b
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 def test_key_file_has_one_key_on_each_line(broker, run, tmp_path, encoding):
     write(broker, "ann", "zoë", "bob")
-    (tmp_path / "keys").write_bytes("ann\r\n\r\nzoë\r\nann".encode(encoding))
+    (tmp_path / "keys").write_bytes("ann \r\n\r\n zoë\t\r\nann".encode(encoding))
 
     report = run(broker, "topic", "erase", "usage", "--key-file", tmp_path / "keys", "--yes")
 
@@ -446,6 +447,43 @@ def test_interrupted_erasure_of_an_archive_is_readable_and_finishes_when_repeate
     assert (files_with(SECRET, tmp_path), [row["key"] for row in history(broker)]) == ([], [b"bob"])
 
 
+@pytest.mark.parametrize("is_linked", [False, True])
+def test_temporary_file_of_a_killed_archiver_is_deleted(broker, erase, archive, tmp_path, monkeypatch, *, is_linked):
+    def link_and_be_killed(source, target):
+        if SECRET.encode() not in Path(source).read_bytes():
+            return link(source, target)
+        if is_linked:
+            link(source, target)
+        monkeypatch.setattr(Path, "unlink", lambda *_, **__: None)  # A killed process does not clean up.
+        raise OSError("the process ends here")
+
+    write(broker, "ann", "bob")
+    link = os.link
+    monkeypatch.setattr(os, "link", link_and_be_killed)
+    assert "exit" in archive(broker)
+    monkeypatch.undo()
+    assert "exit" not in archive(broker)
+    assert any(str(path).endswith(".tmp") for path in files_with(SECRET, tmp_path / "history"))
+
+    assert "exit" not in erase(broker)
+
+    assert (files_with(SECRET, tmp_path), [row["key"] for row in history(broker)]) == ([], [b"bob"])
+
+
+def test_temporary_file_of_a_running_erasure_is_kept(broker, erase, archive, tmp_path, monkeypatch):
+    def link_after_other_cleanup(source, target):
+        if Path(source).is_relative_to(part):
+            archive_erasure.delete_old_cuts(open_store(str(part)))
+        link(source, target)
+
+    write(broker, "ann", "bob")
+    archive(broker)
+    link, part = os.link, tmp_path / "history" / "archive-parts" / "000001"
+    monkeypatch.setattr(os, "link", link_after_other_cleanup)
+
+    assert "exit" not in erase(broker)
+
+
 def test_two_erasures_of_one_archive_both_take_effect(broker, erase, archive, tmp_path, monkeypatch):
     def verify_and_be_overtaken(*arguments):
         verify(*arguments)
@@ -506,6 +544,24 @@ def test_erasure_that_a_kill_interrupts_is_finished_by_a_repeat_and_no_log_has_t
         served.kill()
     assert files_with("erase-records", tmp_path) != []
     assert_no_damage(tmp_path / "log")
+
+
+@pytest.mark.slow
+def test_cluster_archives_and_erases_while_its_first_member_is_down(erase, archive):
+    with Cluster(config=FAST) as cluster:
+        records = [NewRecord(SECRET.encode(), b"ann"), NewRecord(b"other", b"bob")]
+        with_client(cluster, lambda client: client.produce("usage", records))
+        cluster.kill(1)
+        with_client(cluster, lambda client: client.produce("usage", records[1:]))  # waits for the next leader
+        assert "exit" not in archive(cluster)
+
+        assert counts(erase(cluster, "--allow-remnants")) == {("usage", None): 0, ("usage", "history"): 1}
+
+        cluster.restart(1)
+        cluster.wait_in_sync()
+        stop_and_compare(cluster)
+        for data_dir in map(cluster.data_dir, (1, 2, 3)):
+            assert {Path(path).relative_to(data_dir).parts[0] for path in files_with(SECRET, data_dir)} <= {"cluster"}
 
 
 @pytest.mark.slow

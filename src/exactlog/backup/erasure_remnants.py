@@ -20,7 +20,7 @@ async def describe_remnants(client: Client, *, is_cluster: bool) -> list[str]:
     retention_ms = await client.describe_broker_config("backup.retention.ms")
     if retention_ms is None:
         lines.append("If the broker has a backup, it keeps the records for backup.retention.ms after its next cut.")
-    elif any(each.backup is not None for each in await client.describe_log_dirs()):
+    elif await _has_backup(client):
         until = "until you delete it" if int(retention_ms) < 0 else f"for {_time(retention_ms)} after its next cut"
         lines.append(f"The backup keeps the records {until} (backup.retention.ms). After a restore, erase again.")
     if is_cluster:
@@ -31,6 +31,11 @@ async def describe_remnants(client: Client, *, is_cluster: bool) -> list[str]:
             "member that is down keeps them until it has caught up."
         )
     return [*lines, _ELSEWHERE]
+
+
+async def _has_backup(client: Client) -> bool:
+    leader_id = (await client.describe_cluster()).controller_id  # Another member may be down.
+    return any(each.backup is not None for each in await client.describe_log_dirs(broker_id=leader_id))
 
 
 def _time(setting: str) -> str:

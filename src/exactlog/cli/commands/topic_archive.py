@@ -134,6 +134,7 @@ def _not_archived(losses: Iterable[GroupLoss]) -> list[GroupLoss]:
 async def _local_data_dir(client: Client) -> Path | None:
     """Return the broker's directory if it is on this machine, so that an archive cannot use up its disk's reserve."""
     with suppress(KafkaError, OSError):  # The user need not be allowed to see it.
-        paths = (Path(each.path) for each in await client.describe_log_dirs())
+        leader_id = (await client.describe_cluster()).controller_id  # Another member may be down.
+        paths = (Path(each.path) for each in await client.describe_log_dirs(broker_id=leader_id))
         return next((path for path in paths if (path / CATALOG_NAME).is_file()), None)
     return None
