@@ -366,9 +366,9 @@ def test_archive_that_frees_nothing_suggests_one_that_frees_the_segment_and_lose
     assert "frees none" in archive.messages
     [suggested] = re.findall("`exactlog (topic trim .*)`", archive.messages)
 
-    assert command(broker, *suggested.replace("URL", str(tmp_path / "second")).split(), "--yes") == 0
+    assert command(broker, *suggested.split(), "--yes") == 0
 
-    assert (values(tmp_path / "first") + values(tmp_path / "second"), live(broker)) == (numbers(0, 8), [])
+    assert (values(tmp_path / "first"), live(broker)) == (numbers(0, 8), [])
 
 
 def test_group_that_is_rewound_during_the_copy_stops_the_trim(broker, archive, monkeypatch):

@@ -20,9 +20,9 @@ _NOUNS: Final = {
 }
 
 
-def describe_forecast(forecast: DeletionForecast, *, archives: bool = False) -> list[str]:
+def describe_forecast(forecast: DeletionForecast, *, archive: str | None = None) -> list[str]:
     """Return the whole report: disk space, the groups that lose records, and the unknown facts."""
-    return [*describe_room(forecast, archives=archives), *describe_losses(forecast), *forecast.unknown]
+    return [*describe_room(forecast, archive=archive), *describe_losses(forecast), *forecast.unknown]
 
 
 def describe_losses(forecast: DeletionForecast) -> list[str]:
@@ -40,8 +40,8 @@ def describe_losses(forecast: DeletionForecast) -> list[str]:
     return lines
 
 
-def describe_room(forecast: DeletionForecast, *, archives: bool = False) -> list[str]:
-    """Say how much disk space comes back and when, and which trim frees more. With `archives`, that trim does too."""
+def describe_room(forecast: DeletionForecast, *, archive: str | None = None) -> list[str]:
+    """Say how much disk space comes back and when, and which trim frees more. That trim uses `archive`, if given."""
     topic, room = forecast.topic, forecast.room
     if forecast.is_only_compacted:
         return [f"A retention has no effect on topic {topic}, because its cleanup.policy does not include delete."]
@@ -63,22 +63,22 @@ def describe_room(forecast: DeletionForecast, *, archives: bool = False) -> list
     is_stuck = room.is_disk_full and not room.freed_bytes
     if is_stuck:
         lines.append("The disk is full, so the broker rejects the writes that retention.bytes waits for.")
-    return lines + _freeing_commands(forecast, room, archives=archives, is_stuck=is_stuck)
+    return lines + _freeing_commands(forecast, room, archive=archive, is_stuck=is_stuck)
 
 
-def _freeing_commands(forecast: DeletionForecast, room: Room, *, archives: bool, is_stuck: bool) -> list[str]:
+def _freeing_commands(forecast: DeletionForecast, room: Room, *, archive: str | None, is_stuck: bool) -> list[str]:
     topic, lines = forecast.topic, []
     if room.trim is not None:
         to = f"@{format_timestamp(TimestampMs(room.trim.to_ms))}"
         partitions = [word for each in forecast.partitions for word in ("-p", str(each))]
-        verb, flags = ("archives", ["--archive", "URL"]) if archives else ("deletes", [])
+        verb, flags = ("archives", ["--archive", archive]) if archive else ("deletes", [])
         command = shlex.join(["exactlog", "topic", "trim", topic, "--to", to, *partitions, *flags])
         freed = format_size(room.trim.freed_bytes)
         lines.append(f"A trim that also {verb} newer records frees {freed} now: `{command}`")
-        if not archives:
-            archive = "" if is_stuck else ", or `--archive URL` to keep a copy"
-            lines.append(f"That trim deletes unread records too. Add `--dry-run` to see them{archive}.")
-        if is_stuck:
+        if not archive:
+            copy = "" if is_stuck else ", or `--archive URL` to keep a copy"
+            lines.append(f"That trim deletes unread records too. Add `--dry-run` to see them{copy}.")
+        if is_stuck and not archive:
             lines.append(f"An archive on another disk frees as much, and keeps them: `{command} --archive URL`")
     return lines
 

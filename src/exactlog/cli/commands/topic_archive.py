@@ -80,7 +80,7 @@ async def archive_records(
             f"{len(plan.held)} earlier part(s) already had some of these records, which needed no second copy."
         )
     await _report_older(client, ends, time_ms, settings)
-    for line in describe_forecast(forecast, archives=True):
+    for line in describe_forecast(forecast, archive=store.url):
         settings.say(line)
     return starts
 
