@@ -97,8 +97,8 @@ async def test_records_that_are_deleted_after_they_were_read_are_no_loss(shop, c
 
 @pytest.fixture
 def auto_committing(monkeypatch):
-    """Return a function that creates a consumer whose auto-commit a block cannot see, as with an untested version."""
-    monkeypatch.setattr("confluent_kafka.__version__", "99.0.0")
+    """Return a function that creates a consumer whose auto-commit a block cannot see, as behind a wrapper."""
+    monkeypatch.setattr("exactlog.eos.confluent_client.disarm_auto_commit", lambda _: False)
     return with_auto_commit
 
 
