@@ -14,7 +14,6 @@ from typing import Any, Final
 from exactlog.core.model.errors import ConfigError
 from exactlog.extras import install_hint, require_supported
 
-_OLDER_TESTED_VERSIONS: Final = tuple(f"2.{minor}." for minor in range(6, 13))  # besides those that the extra allows
 _DISARMED_INTERVAL: Final = b"86399999"
 """Marks a consumer whose auto-commit was turned off here, so that it is rejected again."""
 _VALUE_BYTES: Final = 16
@@ -27,8 +26,7 @@ def disarm_auto_commit(consumer: Any) -> bool:  # noqa: ANN401  the user's own o
     restarts in a loop would skip its whole input.
     """
     kafka = import_module("confluent_kafka.cimpl")
-    if not (version := import_module("confluent_kafka").__version__).startswith(_OLDER_TESTED_VERSIONS):
-        require_supported("confluent-kafka", ConfigError, version=version)
+    require_supported("confluent-kafka", ConfigError, version=import_module("confluent_kafka").__version__)
     if not issubclass(type(consumer), kafka.Consumer):  # A mock can fake `isinstance`, but not `type`.
         return False
     handle = ctypes.c_void_p.from_address(id(consumer) + object.__basicsize__)

@@ -79,7 +79,7 @@ def test_wrapper_is_not_inspected(broker):
         assert not confluent_auto_commit.disarm_auto_commit(Wrapper(consumer))
 
 
-@pytest.mark.parametrize("version", ["2.5.3", "2.18.0", "2.60.0", "3.6.0"])
+@pytest.mark.parametrize("version", ["2.12.0", "2.18.0", "2.60.0", "3.6.0"])
 def test_untested_version_fails_a_block_with_a_consumer_and_still_runs_a_processor(broker, monkeypatch, version):
     monkeypatch.setattr(confluent_kafka, "__version__", version)
     with (
@@ -92,7 +92,7 @@ def test_untested_version_fails_a_block_with_a_consumer_and_still_runs_a_process
     assert invoices(broker) == ORDERS
 
 
-@pytest.mark.parametrize("version", ["2.6.0", "2.12.0", "2.17.9"])
+@pytest.mark.parametrize("version", ["2.12.1", "2.17.9"])
 def test_tested_version_is_inspected(broker, monkeypatch, version):
     monkeypatch.setattr(confluent_kafka, "__version__", version)
     with closing(subscribed(broker)) as consumer:
