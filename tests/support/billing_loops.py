@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 
-from exactlog.core.codec.json_values import encode_json
+from exactlog.core.codec.record_values import encode_value
 from exactlog.eos.processing.calls.handlers import combined
 
 TIMEOUT_S = 30
@@ -25,8 +25,8 @@ class HandWritten:
         self.is_stopping = False
 
     def handle(self, order, output):
-        def send(topic, value, key):
-            return output.send(topic, encode_json(value), key=key)
+        def send(topic, value, key=None):
+            return output.send(topic, encode_value(value)[0], key=key)
 
         self.bill(order, SimpleNamespace(record=order, send=send))
 

@@ -25,7 +25,7 @@ def bill(order, transaction):
     print("billing", order.value().decode())
     transaction.send("invoices", os.environ["WORKER_NAME"])
 
-PlainProducer({"bootstrap.servers": sys.argv[1]}, group="billing", topics=["orders"], handle=bill, name=None).run()
+PlainProducer({"bootstrap.servers": sys.argv[1]}, group="billing", handle={"orders": bill}, name=None).run()
 """
 without_faults = pytest.mark.exactlog_sweep(faults=[])
 

@@ -21,7 +21,7 @@ def bill(order, transaction):
     transaction.send("invoices", order.value(), key=order.key())
 
 loop = getattr(billing_loops, sys.argv[1])
-loop({"bootstrap.servers": sys.argv[2]}, group="billing", topics=["orders"], handle=bill, name="worker").run()
+loop({"bootstrap.servers": sys.argv[2]}, group="billing", handle={"orders": bill}, name="worker").run()
 """
 CONCURRENT_WORKER = """
 import asyncio, sys
