@@ -77,11 +77,12 @@ def test_setting_in_milliseconds_takes_a_duration(run, exactlog_topic):
     topic = f"{exactlog_topic}-new"
 
     run("topic", "create", topic, "-c", "retention.ms=30d")
-    run("topic", "alter", topic, "-c", "segment.ms=1h30m")
+    run("topic", "alter", topic, "-c", "segment.ms=1h30m", "-c", "retention.bytes=100m")
 
     configs = {each["name"]: each["value"] for each in run("topic", "describe", topic).value["configs"]}
     assert (configs["retention.ms"], configs["segment.ms"]) == ("2592000000", "5400000")
-    assert run("topic", "alter", topic, "-c", "retention.bytes=100m").code != 0
+    assert configs["retention.bytes"] == str(100 * 2**20)
+    assert run("topic", "alter", topic, "-c", "retention.bytes=100h").code != 0
 
 
 @pytest.mark.parametrize(
@@ -131,7 +132,7 @@ def test_help_has_whole_summaries_and_lists_the_global_options_once(run):
 def test_help_starts_with_examples_that_the_command_accepts(run, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     (tmp_path / "data" / "topic=orders-part=0").mkdir(parents=True)
-    for name in ("orders.csv", "order.avsc", "events.jsonl"):
+    for name in ("orders.csv", "order.avsc", "events.jsonl", "keys.txt"):
         (tmp_path / name).touch()
     monkeypatch.setattr(click.Command, "invoke", lambda command, context: None)  # parses, but runs nothing
 
