@@ -81,7 +81,7 @@ def test_setting_in_milliseconds_takes_a_duration(run, exactlog_topic):
 
     configs = {each["name"]: each["value"] for each in run("topic", "describe", topic).value["configs"]}
     assert (configs["retention.ms"], configs["segment.ms"]) == ("2592000000", "5400000")
-    assert configs["retention.bytes"] == str(100 * 2**20)
+    assert configs["retention.bytes"] == "100000000"
     assert run("topic", "alter", topic, "-c", "retention.bytes=100h").code != 0
 
 
