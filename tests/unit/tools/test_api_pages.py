@@ -41,8 +41,8 @@ def test_page_starts_with_an_entry_point_and_ends_with_the_errors(render, packag
 def test_page_omits_internal_methods():
     page = api_pages.render("exactlog.journal", "")
 
-    assert "def update(" in page
-    assert "def new_update(" not in page
+    assert "def update[State](" in page
+    assert "def new_update" not in page
 
 
 def test_page_has_only_the_constructors_that_a_program_calls():

@@ -95,8 +95,8 @@ async def test_error_fails_only_the_calls_that_it_concerns(journals, monkeypatch
             raise RuntimeError("a bug")
         return await erase(eraser, partition, erasures)
 
-    erase = LogEraser._erase
-    monkeypatch.setattr(LogEraser, "_erase", failing)
+    erase = LogEraser._erase_journals
+    monkeypatch.setattr(LogEraser, "_erase_journals", failing)
     broken, people = await people_of(journals, 3, topic="broken"), await people_of(journals, 3)
     calls = [people[0].erase(to=9), *(each.erase() for each in broken + people[1:])]
 
@@ -108,7 +108,7 @@ async def test_error_fails_only_the_calls_that_it_concerns(journals, monkeypatch
 
 async def test_expiry_repeats_all_erasures_of_a_failed_pass(journals, tmp_path):
     await people_of(journals, 3)
-    with patch.object(LogEraser, "_erase", side_effect=RuntimeError("a bug")), pytest.raises(KafkaError):
+    with patch.object(LogEraser, "_erase_journals", side_effect=RuntimeError("a bug")), pytest.raises(KafkaError):
         await journals.purge_expired(["people"], today=date(2200, 1, 1), erase=True)
 
     await journals.purge_expired(["people"], erase=True)
