@@ -2,6 +2,7 @@
 
 from concurrent.futures import ThreadPoolExecutor
 from threading import Event
+from types import SimpleNamespace
 
 import pytest
 
@@ -79,6 +80,27 @@ def test_workers_that_join_together_keep_the_order(broker, start, merged, monkey
 
     assert list(map(int, invoices(broker))) == list(range(25))
     wait_until(lambda: sum(map(stands_by, workers)) == 1)
+
+
+def test_member_without_partitions_stands_by_if_it_has_the_higher_id(broker, start, merged, monkeypatch):
+    """The consumer protocol reports no empty first assignment, and the other worker waits for this one to leave."""
+
+    def rivals_with_lower_ids(standby, group):
+        others = [each for each in rivals(standby, group) if each.member_id != standby._clients.consumer.memberid()]
+        return [SimpleNamespace(member_id="", group_instance_id=None) for _ in others] if are_members.is_set() else []
+
+    are_members, rivals = Event(), Standby._rivals
+    monkeypatch.setattr(Standby, "_rivals", rivals_with_lower_ids)
+    for topic in (topics := ["prices", "calls"]):
+        broker.create_topic(topic, 1)
+    options = merged | {"topics": topics, "config": PROTOCOLS["consumer"] | {"group.remote.assignor": "range"}}
+    monkeypatch.setattr(Standby, "note_rebalance", lambda _: None)  # as for the member that gets no partition
+    workers = [start(**options) for _ in range(2)]
+    broker.wait_for_assignment("billing", 2, timeout_s=TIMEOUT_S)
+
+    are_members.set()
+
+    wait_until(lambda: any(map(stands_by, workers)))
 
 
 @pytest.mark.slow

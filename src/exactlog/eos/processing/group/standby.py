@@ -13,6 +13,7 @@ it has all partitions. The group and the positions still do all fencing, so a mi
 
 import logging
 from collections.abc import Callable
+from math import inf
 from time import monotonic
 from typing import Any, Final
 
@@ -35,6 +36,8 @@ class Standby:
         self._clients = clients
         self._mark = job.standby_mark if job.is_merged else ""
         self._check_at: float | None = None
+        # The consumer protocol reports no empty first assignment, so such a member looks for rivals until it gets one.
+        self._spare_check_at = 0.0 if self._mark and not clients.is_classic else inf
 
     def wait(self, is_over: Callable[[], bool]) -> bool:
         """Return True when the worker may join, or False if its run is over first."""
@@ -59,22 +62,31 @@ class Standby:
 
     def note_rebalance(self) -> None:
         self._check_at = 0.0 if self._mark else None
+        self._spare_check_at = inf
 
     def may_handle(self) -> bool:
         """Return whether the last rebalance has left this worker in charge. Raises `RestartNeededError`."""
+        if monotonic() >= self._spare_check_at:
+            self._spare_check_at = monotonic() + _CHECK_INTERVAL_S
+            self._yield_to_rivals()
         if self._check_at is None or monotonic() < self._check_at:
             return self._check_at is None
         self._check_at = monotonic() + _CHECK_INTERVAL_S
-        group, own_id = self._admin.describe_group(self._job.options.group), self._clients.consumer.memberid()
-        rival_ids = {each.member_id for each in self._rivals(group)} - {own_id}
-        if own_id and rival_ids and min(rival_ids) < own_id:
-            raise RestartNeededError("another worker has joined at the same time, so this one stands by")
+        group, rival_ids = self._yield_to_rivals()
         if rival_ids or (group is not None and len(group.members) <= 1 and not self._has_all_partitions(group)):
             self._job.waits.begin("rival", "a rebalance that gives it all partitions", is_logged=False)
             return False
         self._job.waits.end("rival")
         self._check_at = None
         return True
+
+    def _yield_to_rivals(self) -> tuple[Any, set[str]]:
+        """Raise `RestartNeededError` if a rival has a lower member id. Otherwise return the group and the rivals."""
+        group, own_id = self._admin.describe_group(self._job.options.group), self._clients.consumer.memberid()
+        rival_ids = {each.member_id for each in self._rivals(group)} - {own_id}
+        if own_id and rival_ids and min(rival_ids) < own_id:
+            raise RestartNeededError("another worker has joined at the same time, so this one stands by")
+        return group, rival_ids
 
     def _rivals(self, group: Any) -> list[Any]:  # noqa: ANN401  a ConsumerGroupDescription, or None
         return [] if group is None else [each for each in group.members if each.client_id.endswith(self._mark)]
