@@ -97,7 +97,6 @@ class AsyncBroker:
         return await asyncio.to_thread(self._broker.records, topic, count, timeout_s=timeout_s)
 
     async def run(self, *workers: object, timeout_s: float = 30) -> None:
-        """See `Broker.run`. Async handlers run on the caller's event loop."""
         check_number("timeout_s", timeout_s)
         complete = self._broker._complete_inputs  # noqa: SLF001
         service = worker_runs.service_of(workers, self._broker.client_config(), self.clock, complete)
@@ -114,6 +113,7 @@ class AsyncBroker:
         await asyncio.to_thread(self._broker.wait_for_assignment, group, members, timeout_s=timeout_s)
 
     records.__doc__ = Broker.records.__doc__
+    run.__doc__ = Broker.run.__doc__
     wait_until_consumed.__doc__ = Broker.wait_until_consumed.__doc__
     wait_for_assignment.__doc__ = Broker.wait_for_assignment.__doc__
 

@@ -353,6 +353,7 @@ class Broker:
         For this call only, they use this broker's address, security and clock. It never advances the clock, so a
         delayed record waits for a later call. If a worker fails, the others stop, and its error is raised.
         If only some of a processor's input topics exist, the others are created.
+        With `AsyncBroker`, async handlers run on the caller's event loop.
 
         Raises:
             TimeoutError: they have not finished after `timeout_s`. The message says what each one waits for.
