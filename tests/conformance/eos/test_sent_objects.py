@@ -5,6 +5,7 @@ from contextlib import closing
 from dataclasses import dataclass
 from datetime import UTC, date, datetime
 from decimal import Decimal
+from enum import Enum
 
 import pytest
 from aiokafka import AIOKafkaProducer
@@ -108,6 +109,14 @@ async def test_block_of_aiokafka_encodes_what_its_producer_does_not_serialize(br
         await txn.send("invoices", INVOICE, key=7, headers=BY)
 
     assert sent(broker) == [expected]
+
+
+def test_block_sends_the_value_of_a_text_enum_and_not_its_name(broker):
+    region = Enum("Region", {"EUROPE": "eu"}, type=str).EUROPE
+    with transaction_sync(Producer({**broker.client_config(), "transactional.id": "shop"})) as txn:
+        txn.send("invoices", region, key=region)
+
+    assert sent(broker) == [(b"eu", b"eu", ())]
 
 
 def test_read_infers_the_types_that_were_sent(broker):
