@@ -12,6 +12,7 @@ from unittest.mock import Mock
 import msgspec
 import pydantic
 import pytest
+import wrapt
 from confluent_kafka import Message
 from sqlalchemy import create_engine, select
 from sqlalchemy.ext.asyncio import create_async_engine
@@ -129,7 +130,9 @@ def test_annotation_is_found_in_each_kind_of_callable():
     def passing_on(function):
         return functools.wraps(function)(lambda *arguments: function(*arguments))  # noqa: PLW0108
 
-    for each in (Service(), Service().bill, functools.partial(with_rate, 1), passing_on(Service().bill)):
+    traced = wrapt.decorator(lambda function, _instance, arguments, _keywords: function(*arguments))  # as agents do
+    decorated = passing_on(Service().bill), functools.partial(traced(with_rate), 1)
+    for each in (Service(), Service().bill, functools.partial(with_rate, 1), *decorated):
         assert combined(each, takes_lists=False)(Message("orders", 0, 0, value=LINE), None) == Line(PRICE)
     assert combined(mock := Mock(), takes_lists=False) is mock
 
@@ -142,7 +145,21 @@ def test_decorator_that_decodes_gets_the_message():
     def decoding(line, transaction):
         return bill(json.loads(line.value()), transaction)
 
-    assert combined(decoding, takes_lists=False) is decoding
+    class Decoding:
+        def __call__(self, line, transaction):
+            return decoding(line, transaction)
+
+    for each in (decoding, functools.update_wrapper(Decoding(), bill)):
+        assert combined(each, takes_lists=False) is each
+
+
+def test_decorator_that_passes_its_own_first_argument_gets_the_message():
+    def bill(_prices: dict, order: Message, _transaction):
+        return order
+
+    with_prices = functools.wraps(bill)(lambda *arguments: bill({}, *arguments))
+
+    assert combined(with_prices, takes_lists=False) is with_prices
 
 
 def test_class_that_cannot_be_resolved_or_decoded_fails_at_the_start():

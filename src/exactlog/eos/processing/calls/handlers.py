@@ -9,7 +9,7 @@ import re
 from annotationlib import Format, ForwardRef
 from collections.abc import Callable, Mapping, Sequence
 from functools import cache, partial
-from types import NoneType
+from types import FunctionType, NoneType
 from typing import Any, Final, evaluate_forward_ref, get_args, get_origin
 
 from exactlog.core.codec.json_values import classes_in, is_object_class, json_decoder, reason_of_misfit
@@ -135,25 +135,33 @@ def _is_value_class(kind: object) -> bool:
     return isinstance(kind, type) and is_object_class(kind) and not inspect.isfunction(getattr(kind, "value", None))
 
 
+def _names_parameters(decorator: Any) -> bool:
+    """Look at the type, because a tracing agent's proxy poses as the function that it wraps."""
+    if type(decorator) is FunctionType:
+        return decorator.__code__.co_argcount > 0
+    return inspect.isfunction(call := type(decorator).__call__) and call.__code__.co_argcount > 1
+
+
 def _first_annotation(function: Any) -> Any:
     """Return the type of a handler's first parameter, or None.
 
     A decorator that names its parameters may decode the message itself, although `functools.wraps` has given it the
-    annotations of another function. So only a decorator with `*args` is looked through.
+    annotations of another function. So only a decorator with `*args` is looked through. Even that one may add its own
+    arguments at the front, which shows if a parameter in the middle takes the message.
     """
     code = function
     while isinstance(code, partial) or inspect.ismethod(code) or hasattr(code, "__wrapped__"):
         if isinstance(code, partial) or inspect.ismethod(code):
             code = code.func if isinstance(code, partial) else code.__func__
-        elif inspect.isfunction(code) and code.__code__.co_argcount:
+        elif _names_parameters(code):
             return None
         else:
             code = code.__wrapped__
     try:
-        [first, *_] = inspect.signature(function, annotation_format=Format.STRING).parameters.values()
+        [first, *others] = inspect.signature(function, annotation_format=Format.STRING).parameters.values()
     except ValueError:  # a compiled function may have no signature
         return None
-    if first.annotation is first.empty:
+    if first.annotation is first.empty or any(_NAMES_MESSAGE.search(str(each.annotation)) for each in others[:-1]):
         return None
     variables = getattr(code if inspect.isfunction(code) else type(code).__call__, "__globals__", {})
     try:
