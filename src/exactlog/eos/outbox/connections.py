@@ -34,7 +34,7 @@ def blocking_executor(db: Any) -> tuple[str, Execute]:
         if not db.in_transaction():
             db.begin()  # as the statement would; a listener may then send BEGIN
         _check_transaction(is_open=_defers_commit(db.connection.dbapi_connection))
-        if db.dialect.name == "sqlite" and db.in_nested_transaction():
+        if db.dialect.name == "sqlite" and db.in_nested_transaction() and _begins(db.connection.dbapi_connection):
             import_module("sqlalchemy.event").listen(db, "release_savepoint", _keep_open)
         return db.dialect.name, partial(_run_in_sqlalchemy, db)
     if hasattr(db, "in_atomic_block"):  # Django
@@ -148,9 +148,13 @@ def _defers_commit(connection: Any) -> bool:
     """Return whether a driver's connection, or SQLAlchemy's adapter of one, will not commit a write by itself."""
     driver = getattr(connection, "driver_connection", connection)
     if hasattr(driver, "in_transaction"):  # sqlite3 and aiosqlite
-        begins = connection.isolation_level is not None and getattr(connection, "autocommit", None) is not True
-        return bool(driver.in_transaction or begins)
+        return bool(driver.in_transaction or _begins(connection))
     return not connection.autocommit or bool(getattr(getattr(driver, "info", None), "transaction_status", 0))
+
+
+def _begins(connection: Any) -> bool:
+    """Return whether a SQLite connection begins transactions by itself, so that its program must commit them."""
+    return connection.isolation_level is not None and getattr(connection, "autocommit", None) is not True
 
 
 def _check_transaction(*, is_open: bool) -> None:
