@@ -1,5 +1,6 @@
 """Of the workers that merge several topics into a database, one reads and the others stand by."""
 
+import json
 from concurrent.futures import ThreadPoolExecutor
 from threading import Event
 from types import SimpleNamespace
@@ -53,6 +54,18 @@ def test_second_worker_is_a_healthy_standby_and_takes_over(broker, start, merged
     assert invoices(broker) == [*ORDERS, b"5"]
     assert counts(second, "records_total") == {"handled": 1}
     assert not stands_by(second)
+
+
+def test_standby_serves_the_callbacks_of_its_consumer(broker, start, merged):
+    """Otherwise they would pile up in memory for as long as it stands by."""
+    reports = []
+    start(**merged)
+    consume(broker)
+    second = start(config={"statistics.interval.ms": 50, "stats_cb": reports.append}, **merged)
+    wait_until(lambda: stands_by(second))
+    reports.clear()
+
+    wait_until(lambda: any(json.loads(each)["type"] == "consumer" for each in reports))
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)

@@ -52,6 +52,7 @@ class Standby:
                 job.waits.standby = "its turn; it stands by while another worker reads its topics"
                 job.waits.stall.note_progress()
                 self._clients.serve_callbacks()
+                self._clients.consumer.poll(0)  # it has no records yet, but queues statistics and token requests
                 job.certificates.check()
                 job.pause(_CHECK_INTERVAL_S)
                 if job.is_stopping or is_over():
