@@ -9,6 +9,7 @@ import pytest
 
 from exactlog.eos import ConfigError, Outbox, Processor
 from exactlog.eos.outbox import rejections, row_search, timestamps
+from exactlog.eos.outbox.tables import OutboxTables
 from tests.conformance.eos import outboxes
 from tests.conformance.eos.outboxes import MARKS, Shop, alter, on_postgres, on_sqlite
 
@@ -53,6 +54,23 @@ def test_processor_takes_a_key_s_backlog_in_order_and_no_timestamp_is_ahead(shop
     ended_ms = broker.clock.now_ms()
     assert all(began_ms <= each.timestamp_ms <= ended_ms for topic in TOPICS for each in broker.records(topic))
     assert handled(broker) == list(range(150))
+
+
+@on_sqlite
+def test_backlog_of_short_batches_is_not_read_again_for_each(shop, broker, monkeypatch):
+    def counted(tables, limit):
+        read.extend(rows := next_batch(tables, limit))
+        return rows
+
+    read, next_batch = [], OutboxTables.next_batch
+    monkeypatch.setattr(OutboxTables, "next_batch", counted)
+    monkeypatch.setattr(timestamps, "STEPS_MAX", 10)
+    alternate(shop, 300)
+
+    shop.drain(broker)
+
+    assert len(broker.records("usage")) == 150
+    assert len(read) <= 3 * 300
 
 
 @on_sqlite
