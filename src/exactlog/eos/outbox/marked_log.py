@@ -70,7 +70,7 @@ class MarkedLog:
     def open(self) -> None:
         """Fence every earlier relay, which commits or aborts its transaction, and then find the end of the marks."""
         deadline = monotonic() + self._timeout_s
-        while (error := self._try_to_fence()) is not None:
+        while (error := self.producer.try_to_initialize(_STEP_S)) is not None:
             if error.name() == "_AUTHENTICATION" or monotonic() > deadline:
                 raise KafkaException(KafkaError(error.code(), describe_failure(error.str())))
             self._keep_alive()
@@ -205,17 +205,6 @@ class MarkedLog:
     def _wait_until(self, time_ms: int) -> None:
         if (ahead_ms := time_ms - self._job.now_ms()) > 0:
             sleep(min(ahead_ms, _SKEW_MS_MAX) / 1000)
-
-    def _try_to_fence(self) -> KafkaError | None:
-        try:
-            self.producer.client.init_transactions(_STEP_S)
-        except KafkaException as failure:
-            if not failure.args[0].retriable():
-                raise
-            self.producer.client.poll(0)
-            error: KafkaError = self.producer.reports.connection_error or failure.args[0]
-            return error
-        return None
 
     def _create_topic(self) -> None:
         try:

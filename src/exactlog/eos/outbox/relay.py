@@ -26,9 +26,7 @@ from exactlog.extras import naming_missing_extra
 
 _logger = logging.getLogger("exactlog.eos")
 
-_PRODUCER_DEFAULTS: Final = {
-    "topic.metadata.propagation.max.ms": 1_000,  # the other rows wait this long for a missing topic
-}
+_MISSING_TOPIC_WAIT: Final = "topic.metadata.propagation.max.ms"
 
 
 class Relay:
@@ -51,14 +49,12 @@ class Relay:
             import_module("confluent_kafka")
         topic = MARK_TOPIC_PREFIX + name
         settings = client_settings(config, group=topic, name=None)
-        given = () if config is None or isinstance(config, str) else config
-        settings.producer.update({key: value for key, value in _PRODUCER_DEFAULTS.items() if key not in given})
+        if config is None or isinstance(config, str) or _MISSING_TOPIC_WAIT not in config:
+            settings.producer[_MISSING_TOPIC_WAIT] = 1_000  # the other rows wait this long
         settings.producer["transactional.id"] = topic
         settings.producer["delivery.report.only.error"] = False  # a mark's offset is in its report
         self._has_address = has_address(config)
-        self._new_job = partial(
-            RelayJob, database, settings, name=name, takeover_s=takeover_s, poll_s=poll_s, clock=clock
-        )
+        self._new_job = partial(RelayJob, database, settings, name, takeover_s, poll_s, clock)
         self._reset()
 
     def run(self, *, follow: bool = True, accept_loss: bool = False) -> None:

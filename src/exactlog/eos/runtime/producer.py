@@ -58,6 +58,18 @@ class OutputProducer:
         callbacks = {"error_cb": self.reports.on_error, "on_delivery": self.reports.on_delivery}
         self.client: Any = (cimpl.Producer if self._is_traced else Producer)(self._settings | callbacks)
 
+    def try_to_initialize(self, timeout_s: float) -> KafkaError | None:
+        """Fence the previous producer and end its transaction. Return the reason if that must be tried again."""
+        try:
+            self.client.init_transactions(timeout_s)
+        except KafkaException as error:
+            if not error.args[0].retriable():
+                raise
+            self.client.poll(0)
+            reason: KafkaError = self.reports.connection_error or error.args[0]
+            return reason
+        return None
+
     def begin(self) -> None:
         self.reports.undelivered, self.reports.has_discarded = None, False
         self.client.begin_transaction()

@@ -1,4 +1,4 @@
-"""The state of a processor or a relay, for health checks and for its log."""
+"""The state of a processor or a relay, for health checks, its metrics and its log."""
 
 import logging
 from collections.abc import Hashable
@@ -7,6 +7,7 @@ from time import monotonic
 from typing import Final, NamedTuple
 
 from exactlog.concurrency.stalls import StallWatch
+from exactlog.core.model.metrics import Registry
 
 _logger = logging.getLogger("exactlog.eos")
 
@@ -110,3 +111,24 @@ class WaitReasons:
 
     def oldest(self) -> str | None:
         return next(iter(self._reasons.copy().values()), None)
+
+
+class WorkerMetrics:
+    """The metrics of one `Processor` or `Relay` in one process, over all its runs. Any thread may read them.
+
+    Attributes:
+        registry: the registry that holds them all.
+        has_failed: whether an error has ended the last run.
+    """
+
+    def __init__(self, waits: WaitReasons) -> None:
+        self.registry = Registry()
+        self.has_failed = False
+        self._waits = waits
+
+    def snapshot(self) -> dict[str, float]:
+        """Return the value of every series by name."""
+        return self.registry.snapshot()
+
+    def _is_failing(self) -> int:
+        return int(self.has_failed or self._waits.oldest() is not None)

@@ -20,12 +20,7 @@ from confluent_kafka import Consumer, KafkaError, KafkaException, TopicPartition
 
 from exactlog.core.model.errors import ConfigError
 from exactlog.eos.errors import FatalError, FencedError, RetriableError
-from exactlog.eos.processing.group.membership import (
-    CooperativeGuard,
-    EagerGuard,
-    IncrementalGuard,
-    MembershipGuard,
-)
+from exactlog.eos.processing.group.membership import CooperativeGuard, EagerGuard, IncrementalGuard, MembershipGuard
 from exactlog.eos.processing.group.unassigned import UnassignedTopics
 from exactlog.eos.processing.job import ProcessorJob
 from exactlog.eos.runtime.admin import GroupPhase, TopicAdmin
@@ -125,18 +120,12 @@ class ClientPair:
         began = monotonic()
         servers = self._settings.producer.get("bootstrap.servers")
         while not self._job.is_stopping:
-            try:
-                self.producer.client.init_transactions(_CONNECT_STEP_S)
-            except KafkaException as error:
-                if not error.args[0].retriable():
-                    raise
-                self.serve_callbacks()
-                self._job.certificates.check()
-                self.has_met_outage = self._reports.connection_error is not None
-                reason = self._reports.connection_error or error.args[0]
-            else:
+            if (reason := self.producer.try_to_initialize(_CONNECT_STEP_S)) is None:
                 self._job.waits.end("broker")
                 return True
+            self._admin.serve_callbacks()
+            self._job.certificates.check()
+            self.has_met_outage = self._reports.connection_error is not None
             if is_first and reason.name() == "_AUTHENTICATION":
                 raise FatalError(f"cannot log in to {servers}: {reason.str()}", hint="Check the SASL settings.")
             is_outage = self.has_met_outage or monotonic() - began > LOG_INTERVAL_S  # a healthy start can take seconds

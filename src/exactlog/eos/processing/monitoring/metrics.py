@@ -11,26 +11,20 @@ because a pattern can select more topics than a `Registry` holds.
 from collections.abc import Iterable
 from typing import Final
 
-from exactlog.core.model.metrics import Counter, Histogram, Registry
+from exactlog.core.model.metrics import Counter, Histogram
 from exactlog.eos.processing.batch import DeadLetterOutput, RetryOutput, SkippedOutput
-from exactlog.eos.runtime.status import WaitReasons
+from exactlog.eos.runtime.status import WaitReasons, WorkerMetrics
 
 _DURATION_BOUNDS_S: Final = (0.0001, 0.001, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30, 300)
 _LATENCY_BOUNDS_S: Final = (0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30, 60, 300, 3600)
 
 
-class ProcessorMetrics:
-    """The metrics of one `Processor` in one process, over all its runs. Any thread may read them.
-
-    Attributes:
-        registry: the registry that holds them all.
-        has_failed: whether an error has ended the last run.
-    """
+class ProcessorMetrics(WorkerMetrics):
+    """The counts and durations of a `Processor`."""
 
     def __init__(self, group: str, waits: WaitReasons) -> None:
-        self.registry = registry = Registry()
-        self.has_failed = False
-        self._waits = waits
+        super().__init__(waits)
+        registry = self.registry
         labels = {"group": group}
 
         def records(outcome: str) -> Counter:
@@ -58,10 +52,6 @@ class ProcessorMetrics:
         text = "How long this worker's most overdue delayed record has waited since it became due, or 0."
         registry.gauge("exactlog_processor_overdue_seconds", text, labels, read=waits.overdue_s)
 
-    def snapshot(self) -> dict[str, float]:
-        """Return the value of every series by name."""
-        return self.registry.snapshot()
-
     def count_batch(
         self, age_s: float | None, record_count: int, outputs: Iterable[object], *, is_refill: bool = False
     ) -> None:
@@ -77,6 +67,3 @@ class ProcessorMetrics:
         self._postponed.inc(postponed)
         if age_s is not None:
             self._latency.observe(max(age_s, 0))  # the producer's clock may be ahead
-
-    def _is_failing(self) -> int:
-        return int(self.has_failed or self._waits.oldest() is not None)

@@ -27,7 +27,7 @@ from exactlog.eos.runtime.admin import TIMEOUT_S, TopicAdmin
 
 _logger = logging.getLogger("exactlog.eos")
 
-type _Results = Mapping[PartitionKey, PartitionHistory | str]
+type Histories = Mapping[PartitionKey, PartitionHistory | str]
 
 
 class HistoryFetcher:
@@ -42,16 +42,16 @@ class HistoryFetcher:
         self._has_logged_in = False
         self._has_warned = False
 
-    def fetch(self, partitions: Collection[PartitionKey]) -> _Results:
+    def fetch(self, partitions: Collection[PartitionKey]) -> Histories:
         """Return each partition's history, or the reason why it is unavailable. A stop ends the wait."""
         return self.begin(partitions)()
 
-    def begin(self, partitions: Collection[PartitionKey]) -> Callable[[], _Results]:
+    def begin(self, partitions: Collection[PartitionKey]) -> Callable[[], Histories]:
         """Send the requests of `fetch`, and return a function that waits for its result."""
         request = self._loop.submit(self._describe(list(partitions))) if self._has_login else None
         return partial(self._wait, partitions, request)
 
-    def _wait(self, partitions: Collection[PartitionKey], request: Future[_Results] | None) -> _Results:
+    def _wait(self, partitions: Collection[PartitionKey], request: Future[Histories] | None) -> Histories:
         if request is not None:
             while not wait([request], POLL_S).done:
                 if self._job.is_stopping:
@@ -86,7 +86,7 @@ class HistoryFetcher:
         if self._client is not None:
             await self._client.close()
 
-    async def _describe(self, partitions: list[PartitionKey]) -> _Results:
+    async def _describe(self, partitions: list[PartitionKey]) -> Histories:
         if self._client is None:
             self._client = _connect(self._job.options.settings.admin)
         try:

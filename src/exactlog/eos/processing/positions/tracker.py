@@ -23,7 +23,7 @@ from exactlog.eos.processing.input.assignment import Assignment
 from exactlog.eos.processing.input.partition import PartitionState, PendingRecord
 from exactlog.eos.processing.job import ProcessorJob
 from exactlog.eos.processing.positions.database_check import DatabaseCheck
-from exactlog.eos.processing.positions.histories import HistoryFetcher
+from exactlog.eos.processing.positions.histories import Histories, HistoryFetcher
 from exactlog.eos.processing.positions.row_gaps import is_input
 from exactlog.eos.processing.positions.stable_offsets import decode_offsets, stable_offsets
 from exactlog.eos.processing.positions.starts import StartResolver
@@ -42,8 +42,6 @@ _OFFSETS_WAIT_S: Final = 30.0
 """A longer wait for the group's offsets counts as a failed connection."""
 _SAVE_DELAY_S: Final = 1.0
 _CHECK_TIME_SHARE_MAX: Final = 0.1
-
-type _Fetched = Mapping[PartitionKey, PartitionHistory | str]
 
 
 class StartPoint(NamedTuple):
@@ -69,7 +67,7 @@ class PositionTracker:
         self._database_check = None if sql is None else DatabaseCheck(job, admin, sql)
         self._cluster_id = ""
         self._reached: dict[PartitionKey, ReadPosition] = {}  # also of revoked partitions
-        self._begun_check: Callable[[], _Fetched] | None = None
+        self._begun_check: Callable[[], Histories] | None = None
         self._save_at = 0.0
         self._checked_at = monotonic()
         self._check_duration_s = 0.0
@@ -243,7 +241,7 @@ class PositionTracker:
     def _fetch(self, partitions: Collection[PartitionKey], *, wait: str) -> dict[PartitionKey, PartitionHistory]:
         return self._available(self._source.fetch(partitions) if partitions else {}, wait=wait)
 
-    def _available(self, results: _Fetched, *, wait: str) -> dict[PartitionKey, PartitionHistory]:
+    def _available(self, results: Histories, *, wait: str) -> dict[PartitionKey, PartitionHistory]:
         """Return the available histories. With a `wait`, the status reports an unavailable one under that key."""
         failures = [
             f"{topic}-{index}: {result}" for (topic, index), result in results.items() if isinstance(result, str)
