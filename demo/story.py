@@ -89,7 +89,7 @@ class Story:
             self._print("\n" + "\n".join(self._advice))
         self._print(f"\n{line}")
 
-    def progress(self, doing: str, *, total: int) -> "Progress":
+    def progress(self, doing: str, *, total: int) -> Progress:
         """Start a progress display that counts up to `total`."""
         return Progress(doing, total=total, out=self._out)
 

@@ -61,7 +61,7 @@ def rewrite(sources: Mapping[str, str]) -> dict[str, str]:
 
 
 class _Module:
-    def __init__(self, name: str, source: str, compiled: Mapping[str, "_Module"]) -> None:
+    def __init__(self, name: str, source: str, compiled: Mapping[str, _Module]) -> None:
         self._name = name
         self._tree = ast.parse(source)
         self._lines = [b"", *source.encode().split(b"\n"), b""]  # line numbers start at 1

@@ -38,7 +38,7 @@ class PostgreSQL:
         primary: a running server, of which this one becomes a streaming standby.
     """
 
-    def __init__(self, *, is_durable: bool = False, primary: "PostgreSQL | None" = None) -> None:
+    def __init__(self, *, is_durable: bool = False, primary: PostgreSQL | None = None) -> None:
         self._primary = primary
         (self.port,) = reserve_ports(1)
         self._is_durable = is_durable

@@ -189,7 +189,7 @@ class PartitionCopy:
         self._base = Base(stored, self.extent)
         return stored
 
-    def _copy_segments(self, source: "_Source", cut: PartitionCut) -> set[str]:
+    def _copy_segments(self, source: _Source, cut: PartitionCut) -> set[str]:
         wanted = set()
         vanished: FileNotFoundError | None = None
         for name in (*cut.removed, *cut.segments):
@@ -206,7 +206,7 @@ class PartitionCopy:
             raise vanished
         return wanted
 
-    def _copy_file(self, source: "_Source", name: str, size: int) -> None:
+    def _copy_file(self, source: _Source, name: str, size: int) -> None:
         """Copy the first `size` bytes of a file that only grows."""
         extents = self._files.setdefault(name, [])
         kept = count_kept([extent.size for extent in extents], size - _size(extents))
@@ -221,7 +221,7 @@ class PartitionCopy:
             extents[kept:] = [source.add(content)]
             kept, position = kept + 1, position + len(content)
 
-    def _copy_index(self, source: "_Source", name: str) -> None:
+    def _copy_index(self, source: _Source, name: str) -> None:
         """Copy an index. It usually grows, but is rewritten after a restart or a repair."""
         extents = self._files.get(name, [])
         if source.size(name) == _size(extents) and name in self._files:
@@ -233,21 +233,21 @@ class PartitionCopy:
         for position in range(_size(extents), len(content), EXTENT_BYTES_MAX):
             extents.append(source.add(content[position : position + EXTENT_BYTES_MAX]))
 
-    def _copy_delta_log(self, source: "_Source", cut: PartitionCut) -> set[str]:
+    def _copy_delta_log(self, source: _Source, cut: PartitionCut) -> set[str]:
         """Copy the delta log. A packing of versions before the cut's checkpoint only needs another listing."""
         for _ in range(_LISTINGS_MAX - 1):
             with suppress(CutOutdatedError, FileNotFoundError):
                 return self._copy_listed(source, cut)
         return self._copy_listed(source, cut)
 
-    def _copy_listed(self, source: "_Source", cut: PartitionCut) -> set[str]:
+    def _copy_listed(self, source: _Source, cut: PartitionCut) -> set[str]:
         listing = _list_delta_log(source, cut)
         self._copy_commits(source, listing.loose_versions)
         for name in listing.files:
             self._copy_immutable(source, name)
         return set(listing.files)
 
-    def _copy_immutable(self, source: "_Source", name: str) -> None:
+    def _copy_immutable(self, source: _Source, name: str) -> None:
         """Copy a pack or a checkpoint."""
         described = () if self.stored is None else self.stored.files.get(name, ())
         try:
@@ -265,7 +265,7 @@ class PartitionCopy:
         else:
             self._copy_file(source, name, size)
 
-    def _copy_commits(self, source: "_Source", versions: Collection[int]) -> None:
+    def _copy_commits(self, source: _Source, versions: Collection[int]) -> None:
         runs = [run for run in self._runs if all(version in versions for version in run.versions)]
         added = len(versions) - sum(len(run.versions) for run in runs)
         self._runs = runs[: count_kept([len(run.versions) * _VERSION_WEIGHT for run in runs], added * _VERSION_WEIGHT)]

@@ -27,7 +27,7 @@ _GAVE_UP: Final = "gave up waiting, because an earlier request failed: "
 _CHECKS_PER_DEADLINE: Final = 100
 """A store can fail thousands of requests in a second, and checking all waiters after each would take quadratic time."""
 
-_innermost: Final[ContextVar["Turn | None"]] = ContextVar("exactlog_innermost_turn", default=None)
+_innermost: Final[ContextVar[Turn | None]] = ContextVar("exactlog_innermost_turn", default=None)
 
 
 def failed_request(error: BaseException | None) -> UnavailableError | Retriable | None:

@@ -68,7 +68,7 @@ def works_for(loop: asyncio.AbstractEventLoop) -> bool:
     return getattr(threading.current_thread(), "exactlog_loop", None) is loop
 
 
-def _serve(works: "queue.SimpleQueue[Callable[[], None] | None]") -> None:
+def _serve(works: queue.SimpleQueue[Callable[[], None] | None]) -> None:
     for work in iter(works.get, None):
         work()
         del work  # it may refer to the executor, and would keep it from being collected

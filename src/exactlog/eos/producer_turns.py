@@ -17,7 +17,7 @@ from exactlog.eos.errors import RetriableError
 # ruff: noqa: SLF001  the turns of a queue use each other's fields
 
 _lock: Final = threading.RLock()  # the garbage collector can end the block of an abandoned generator at any point
-_queues: Final[dict[int, list["Turn"]]] = {}
+_queues: Final[dict[int, list[Turn]]] = {}
 """The keys are the producers' addresses, because confluent-kafka supports neither attributes nor weak references."""
 _enclosing: Final[ContextVar[tuple[futures.Future[None], ...]]] = ContextVar("exactlog_blocks", default=())
 """Has a future for each block that the current code has entered. The future is done once its block has ended."""
@@ -76,7 +76,7 @@ class Turn:
         _enclosing.set((*(each for each in _enclosing.get() if not each.done()), self._ended))
         return index == 0
 
-    def _check_can_wait_for(self, holder: "Turn", *, is_blocking: bool) -> None:
+    def _check_can_wait_for(self, holder: Turn, *, is_blocking: bool) -> None:
         if self._client.has_consumer:
             holder._rejected_consumers.append(self._client.consumer_state())
         if holder._thread == self._thread:

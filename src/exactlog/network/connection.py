@@ -76,26 +76,26 @@ class FrameHandler(Protocol):
     If a method raises, the exception is logged and counted, and only that connection is closed.
     """
 
-    def connection_opened(self, connection: "Connection") -> None:
+    def connection_opened(self, connection: Connection) -> None:
         """Handle a new connection."""
 
-    def frame_received(self, connection: "Connection", frame: bytearray, reply: Reply) -> None:
+    def frame_received(self, connection: Connection, frame: bytearray, reply: Reply) -> None:
         """Handle a frame, given without its size prefix.
 
         The handler owns the buffer, but cannot resize it until this call returns.
         """
 
-    def frames_handled(self, connection: "Connection") -> None:
+    def frames_handled(self, connection: Connection) -> None:
         """Handle the end of one read. All responses given before this returns are sent in one write."""
 
-    def connection_closed(self, connection: "Connection") -> None:
+    def connection_closed(self, connection: Connection) -> None:
         """Handle the end of a connection. Called exactly once. Later replies are ignored."""
 
 
 class Login(Protocol):
     """Receives a connection's frames instead of the server's handler, until `Connection.authenticate` removes it."""
 
-    def frame_received(self, connection: "Connection", frame: bytearray, reply: Reply) -> None: ...
+    def frame_received(self, connection: Connection, frame: bytearray, reply: Reply) -> None: ...
     def connection_closed(self) -> None: ...
 
 
@@ -117,22 +117,22 @@ class ConnectionOwner(Protocol):
     @property
     def is_reading_paused(self) -> bool: ...
 
-    def admit(self, connection: "Connection") -> bool:
+    def admit(self, connection: Connection) -> bool:
         """Return whether the server accepts the connection."""
 
-    def forget(self, connection: "Connection", reason: str) -> None:
+    def forget(self, connection: Connection, reason: str) -> None:
         """Remove a closed connection."""
 
-    def schedule(self, connection: "Connection") -> None:
+    def schedule(self, connection: Connection) -> None:
         """Call the connection's `take_turn` in the next iteration of the event loop."""
 
-    def note_paused(self, connection: "Connection") -> None:
+    def note_paused(self, connection: Connection) -> None:
         """Record that the connection is waiting for the server's `resume_reading`."""
 
-    def note_unwritten(self, connection: "Connection") -> None:
+    def note_unwritten(self, connection: Connection) -> None:
         """Record that the connection's transport may hold unsent bytes."""
 
-    def note_closing(self, connection: "Connection") -> None:
+    def note_closing(self, connection: Connection) -> None:
         """Record that the connection has written its last response and is waiting for the peer to read it."""
 
 

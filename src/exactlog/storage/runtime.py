@@ -42,7 +42,7 @@ class Runtime(Struct, frozen=True, kw_only=True):
     condition: Callable[[], threading.Condition] = threading.Condition
     semaphore: Callable[[int], threading.Semaphore] = threading.Semaphore
     event: Callable[[], threading.Event] = _when_called(threading, "Event")
-    queue: Callable[[], "SimpleQueue[Any]"] = _when_called(queue, "SimpleQueue")
+    queue: Callable[[], SimpleQueue[Any]] = _when_called(queue, "SimpleQueue")
 
 
 SYSTEM: Final = Runtime()

@@ -22,11 +22,11 @@ from exactlog.testing.topic_records import TopicRecord
 
 def _awaited[**P, Result](
     method: Callable[Concatenate[Broker, P], Result],
-) -> Callable[Concatenate["AsyncBroker", P], Coroutine[Any, Any, Result]]:
+) -> Callable[Concatenate[AsyncBroker, P], Coroutine[Any, Any, Result]]:
     """Wrap a blocking method of `Broker` as a coroutine."""
 
     @wraps(method)
-    async def call(self: "AsyncBroker", /, *args: P.args, **kwargs: P.kwargs) -> Result:
+    async def call(self: AsyncBroker, /, *args: P.args, **kwargs: P.kwargs) -> Result:
         return await self._in_a_thread(partial(method, self._broker, *args, **kwargs))
 
     return call

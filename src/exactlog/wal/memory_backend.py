@@ -53,7 +53,7 @@ class MemoryBackend:
         """See `WalBackend`."""
         self._topic(topic).delete_before(offset)
 
-    async def writer(self, transactional_id: str) -> "_MemoryWriter":
+    async def writer(self, transactional_id: str) -> _MemoryWriter:
         """See `WalBackend`."""
         epoch = self._epochs[transactional_id] = self._epochs.get(transactional_id, -1) + 1
         return _MemoryWriter(self, transactional_id, epoch)
@@ -71,7 +71,7 @@ class MemoryBackend:
         if self._epochs[transactional_id] != epoch:
             raise WriterFencedError(f"another writer has taken the transactional id {transactional_id}")
 
-    def _topic(self, topic: str) -> "_Topic":
+    def _topic(self, topic: str) -> _Topic:
         found = self._topics.get(topic)
         if found is None:
             raise NotFoundError(f"topic {topic} does not exist")

@@ -90,7 +90,7 @@ class Wal[Payload]:
         clean_interval_s: float | None = ...,
         settings: ClientSettings | None = ...,
         replication_factor: int | None = ...,
-    ) -> "Wal[bytes]": ...
+    ) -> Wal[bytes]: ...
 
     @overload
     @classmethod
@@ -103,7 +103,7 @@ class Wal[Payload]:
         clean_interval_s: float | None = ...,
         settings: ClientSettings | None = ...,
         replication_factor: int | None = ...,
-    ) -> "Wal[Payload]": ...
+    ) -> Wal[Payload]: ...
 
     @classmethod
     def open(
@@ -115,7 +115,7 @@ class Wal[Payload]:
         clean_interval_s: float | None = CLEAN_INTERVAL_S,
         settings: ClientSettings | None = None,
         replication_factor: int | None = None,
-    ) -> "Wal[Any]":
+    ) -> Wal[Any]:
         """Return the WAL of a namespace. It connects when its context is entered.
 
         Args:

@@ -141,7 +141,7 @@ class ToyTopic:
 class ToyBroker:
     """A broker that responds from a queued script if there is one, and otherwise from the cluster's state."""
 
-    def __init__(self, cluster: "ToyCluster", broker_id: int) -> None:
+    def __init__(self, cluster: ToyCluster, broker_id: int) -> None:
         self.id = broker_id
         self.cluster = cluster
         self.requests: list[tuple[int, object]] = []

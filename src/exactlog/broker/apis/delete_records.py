@@ -45,7 +45,7 @@ def handle(request: DeleteRecordsRequest, context: RequestContext) -> Coroutine[
     return None
 
 
-async def _handle_when_open(deletion: "_Deletion", closed: list[TopicPartition]) -> None:
+async def _handle_when_open(deletion: _Deletion, closed: list[TopicPartition]) -> None:
     if closed:
         await open_partitions(deletion.context.broker.topics, closed)
     deletion.execute()

@@ -24,7 +24,7 @@ PARTITIONS_MIN: Final = 8
 _NO_DATA: Final = PartitionData()
 
 
-def take_implicit(request: FetchRequest, context: RequestContext, *, takes_ids: bool) -> "ImplicitSession | None":
+def take_implicit(request: FetchRequest, context: RequestContext, *, takes_ids: bool) -> ImplicitSession | None:
     """Apply a request to its connection's implicit session. Return None if the request must do without one."""
     if request.session_id != NO_SESSION_ID or request.session_epoch != FINAL_EPOCH:
         return None
@@ -45,14 +45,14 @@ def take_implicit(request: FetchRequest, context: RequestContext, *, takes_ids: 
     return None
 
 
-def _open(context: RequestContext) -> "ImplicitSession":
+def _open(context: RequestContext) -> ImplicitSession:
     session = ImplicitSession(context.broker.fetch_sessions, context.api_version)
     context.implicit_session = session
     context.when_abandoned(session.close)
     return session
 
 
-def _end(session: "ImplicitSession", context: RequestContext) -> None:
+def _end(session: ImplicitSession, context: RequestContext) -> None:
     context.implicit_session = None
     context.forget_abandoned(session.close)
     session.close()

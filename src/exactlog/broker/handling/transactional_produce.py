@@ -76,7 +76,7 @@ def check_transactional_request(request: ProduceRequest, context: RequestContext
     return ErrorCode.INVALID_PRODUCER_ID_MAPPING if len(producers) > 1 else None
 
 
-def append_in_transaction(batches: "list[TransactionalBatch]") -> None:
+def append_in_transaction(batches: list[TransactionalBatch]) -> None:
     """Pass a request's transactional batches to the coordinator, which admits each of them now or later."""
     produce, header = batches[0].produce, batches[0].header
     context, transactional_id = produce.context, produce.request.transactional_id

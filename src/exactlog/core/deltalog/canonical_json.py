@@ -38,7 +38,7 @@ class JsonObject(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     `nested` names the fields that hold such objects in turn, one or an array of them.
     """
 
-    nested: ClassVar[Mapping[str, "type[JsonObject]"]] = {}
+    nested: ClassVar[Mapping[str, type[JsonObject]]] = {}
 
     unknown: dict[str, object] | UnsetType = msgspec.field(default=UNSET, name=_UNKNOWN_KEY)
 

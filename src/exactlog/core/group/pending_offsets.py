@@ -16,7 +16,7 @@ from exactlog.core.group.requests import CommittedOffset
 from exactlog.core.model.ids import ProducerId, TopicPartition
 
 _ENTRY_BYTES: Final = 600  # approximate memory per entry, excluding metadata
-_NONE: Final[Mapping[TopicPartition, "Mapping[ProducerId, PendingOffset]"]] = MappingProxyType({})
+_NONE: Final[Mapping[TopicPartition, Mapping[ProducerId, PendingOffset]]] = MappingProxyType({})
 
 
 def pending_bytes(metadata: str) -> int:
@@ -105,7 +105,7 @@ class PendingOffsets:
             if not pending.is_superseded:
                 yield producer_id, OffsetCommitRecord(group_id, topic_partition, pending.committed)
 
-    def copy(self) -> "PendingOffsets":
+    def copy(self) -> PendingOffsets:
         """Return a copy that can be modified independently. The immutable values are shared."""
         copy = PendingOffsets()
         copy.size_bytes = self.size_bytes

@@ -22,7 +22,7 @@ _DISTANCE_MAX: Final = 2**_DISTANCE_BITS - 1
 
 class _Chunk(NamedTuple):
     base: int
-    entries: "array[int]"
+    entries: array[int]
 
 
 class ActionIndex:

@@ -30,8 +30,8 @@ class RecordIndex(Struct, frozen=True):
     """
 
     header: BatchHeader
-    offset_deltas: "array[int]"
-    positions: "array[int]"
+    offset_deltas: array[int]
+    positions: array[int]
     decompressed: bytes
 
     @property

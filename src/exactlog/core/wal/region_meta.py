@@ -44,7 +44,7 @@ class RegionMeta:
         self.topic_id: str | None = None
 
     @classmethod
-    def of_snapshot(cls, region: int, snapshot: RegionSnapshot) -> "RegionMeta":
+    def of_snapshot(cls, region: int, snapshot: RegionSnapshot) -> RegionMeta:
         """Restore the metadata from a snapshot. Raise `ValueError` if a table's runs are out of order."""
         meta = cls(region)
         meta.tables = {table.table: _table_of(table) for table in snapshot.tables}

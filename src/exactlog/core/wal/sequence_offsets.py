@@ -29,7 +29,7 @@ class SequenceOffsets:
         self._lengths = array("q")
 
     @classmethod
-    def of_runs(cls, runs: tuple[Run, ...]) -> "SequenceOffsets":
+    def of_runs(cls, runs: tuple[Run, ...]) -> SequenceOffsets:
         """Build the mapping from runs. Raise `ValueError` if they are out of order."""
         found = cls()
         for sequence, offset, length in runs:

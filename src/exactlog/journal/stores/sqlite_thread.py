@@ -25,7 +25,7 @@ WRITES_PER_COMMIT_MAX: Final = 256
 
 class _Job[T](NamedTuple):
     work: Callable[[sqlite3.Connection], T]
-    future: "Future[T]"
+    future: Future[T]
 
     def fail(self, error: BaseException) -> None:
         self.future.set_exception(error)

@@ -39,7 +39,7 @@ class ExportState(Struct, frozen=True):
     value_options: dict[str, int] = {}
     mirrors: dict[str, int] = {}
 
-    def __or__(self, newer: "ExportState") -> "ExportState":
+    def __or__(self, newer: ExportState) -> ExportState:
         return ExportState(
             self.positions | newer.positions,
             self.topic_ids | newer.topic_ids,

@@ -87,7 +87,7 @@ class Position(msgspec.Struct, frozen=True):
         """Return the part that is checked against the log."""
         return ReadPosition(self.offset, topic_id, self.epoch, self.compacted_end, self.stable_end)
 
-    def moved_to(self, to: ReadPosition) -> "Position":
+    def moved_to(self, to: ReadPosition) -> Position:
         """Replace the part that is checked against the log."""
         return Position(to.offset, self.version, self.rows, to.epoch, to.compacted_end, to.stable_end)
 
@@ -145,7 +145,7 @@ class StreamOffset(msgspec.Struct, frozen=True, kw_only=True):
             document["initial"] = True
         return document
 
-    def range_of(self, topic_partition: TopicPartition, start: "StreamOffset") -> OffsetRange | None:
+    def range_of(self, topic_partition: TopicPartition, start: StreamOffset) -> OffsetRange | None:
         """Return a partition's range in the batch from `start` to this offset, or None if it is empty.
 
         Raises:
@@ -166,7 +166,7 @@ class StreamOffset(msgspec.Struct, frozen=True, kw_only=True):
             )
         return None if first == end.offset else OffsetRange(first, end.offset, version, rows)
 
-    def ranges_from(self, start: "StreamOffset") -> dict[TopicPartition, OffsetRange]:
+    def ranges_from(self, start: StreamOffset) -> dict[TopicPartition, OffsetRange]:
         """Return the non-empty ranges of the batch from `start` to this offset, in partition order.
 
         Raises:

@@ -148,7 +148,7 @@ class StreamedDirectory(ArchivedDirectory):
                 "to cover the stream's longest lag",
             )
 
-    def _newest_commit(self, directory: Path) -> "_FileIdentity | None":
+    def _newest_commit(self, directory: Path) -> _FileIdentity | None:
         """Identify the commit file of the newest known version, or return None if it has none."""
         version = self._reader.table(directory).snapshot().version
         try:

@@ -34,7 +34,7 @@ class Ambiguity(NamedTuple):
 class CommonFields:
     """The fields that are named like a log's column, and that every JSON object so far has or declares."""
 
-    def __init__(self, parts: Iterable["CommonFields"] = ()) -> None:
+    def __init__(self, parts: Iterable[CommonFields] = ()) -> None:
         self._names: set[str] | None = None
         for part in parts:
             if part._names is not None:  # noqa: SLF001  the same class

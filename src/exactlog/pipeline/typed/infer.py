@@ -48,7 +48,7 @@ _DOUBLE_DIGITS: Final = 17
 
 
 def widen(
-    fields: Fields, values: pa.Array, value_format: ValueFormat = PLAIN, *, declared: "Fields | None" = None
+    fields: Fields, values: pa.Array, value_format: ValueFormat = PLAIN, *, declared: Fields | None = None
 ) -> None:
     """Widen `fields` in place so that they cover the binary values that are JSON objects.
 

@@ -56,7 +56,7 @@ class Numbers(Struct, frozen=True):
 class MapOf(Struct, frozen=True):
     """A map with string keys. Only a declared type can be one."""
 
-    item: "Shape"
+    item: Shape
 
 
 Shape: TypeAlias = "dict[str, Shape] | list[Shape] | MapOf | Numbers | str | None"
@@ -112,7 +112,7 @@ def merge(known: Shape, other: Shape) -> Shape:
     return _merge_scalars(*(ANY_DOUBLE if shape == "float" else shape for shape in (known, other)))
 
 
-def item_of(shape: "MapOf | Fields") -> Shape:
+def item_of(shape: MapOf | Fields) -> Shape:
     """Return the shape of all members of an object."""
     if isinstance(shape, MapOf):
         return shape.item

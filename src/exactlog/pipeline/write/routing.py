@@ -217,7 +217,7 @@ def _serialized(records: pa.RecordBatch) -> bytes:
     return b"".join((records.schema.serialize(), records.serialize()))
 
 
-def _hashes(records: pa.RecordBatch) -> "np.typing.NDArray[np.int64]":
+def _hashes(records: pa.RecordBatch) -> np.typing.NDArray[np.int64]:
     hashes = np.full(len(records), -1, np.int64)
     if "key" in records.schema.names:
         hashes = partitions_of_keys(records["key"].cast(pa.binary()), partition_count=_HASHES)

@@ -63,20 +63,20 @@ class Scalar:
 
 @dataclass(frozen=True)
 class ListOf:
-    item: "ValueType"
+    item: ValueType
     has_nulls: bool = False
 
 
 @dataclass(frozen=True)
 class MapOf:
-    item: "ValueType"
+    item: ValueType
     has_nulls: bool = False
 
 
 class Default(NamedTuple):
     """A field's default as a raw value, and the type in which it was declared."""
 
-    type: "ValueType"
+    type: ValueType
     value: object
 
 
@@ -90,7 +90,7 @@ class Field:
     """
 
     name: str
-    type: "ValueType"
+    type: ValueType
     is_nullable: bool = True
     owners: frozenset[str] = frozenset()
     aliases: frozenset[str] = frozenset()

@@ -43,7 +43,7 @@ class SegmentWrite(Struct, frozen=True, gc=False):
         buffers = self.buffers
         return len(buffers[0]) if len(buffers) == 1 else sum(map(len, buffers))
 
-    def follows(self, other: "SegmentWrite") -> bool:
+    def follows(self, other: SegmentWrite) -> bool:
         """Return whether these bytes start exactly where those of `other` end."""
         return self.path == other.path and self.position == other.position + other.size_bytes
 

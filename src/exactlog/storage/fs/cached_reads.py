@@ -23,7 +23,7 @@ _BLOCKS_PER_READ: Final = 16  # bounds the memory of a loading thread
 _UNKNOWN_BLOCKS_MAX: Final = 2
 _UNKNOWN_READS_S_MAX: Final = 0.002
 
-_current: ContextVar["CachedReads | None"] = ContextVar("cached_reads", default=None)
+_current: ContextVar[CachedReads | None] = ContextVar("cached_reads", default=None)
 
 
 class CacheMissError(Exception):

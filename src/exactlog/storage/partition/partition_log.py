@@ -110,7 +110,7 @@ class PartitionLog:
         files: SegmentFiles,
         checkpointer: Checkpointer,
         background: Lane,
-        mark_dirty: "Callable[[PartitionLog, int], None]",
+        mark_dirty: Callable[[PartitionLog, int], None],
         conflicts: Counter,
     ) -> None:
         self.topic_partition = topic_partition

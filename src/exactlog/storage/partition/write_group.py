@@ -103,7 +103,7 @@ class WriteGroup:
             AddRange(header.base_offset, header.last_offset, self.end_position - size, size, conditions, origin_seq)
         )
 
-    def absorb(self, following: "WriteGroup") -> bool:
+    def absorb(self, following: WriteGroup) -> bool:
         """Extend a committed group by the next committed one. Return False if that is in another segment."""
         if following.segment is not self.segment:
             return False

@@ -150,7 +150,7 @@ class DirectoryInode:
         self.links = 0
         self._names = Unsynced[str, Inode | None]()
 
-    def enter(self, name: str, inode: "Inode | None") -> None:
+    def enter(self, name: str, inode: Inode | None) -> None:
         """Bind a name to an inode, replacing any existing entry. None removes the entry."""
         before = self.entries.pop(name, None)
         self._names.change(name, before, inode)
@@ -166,7 +166,7 @@ class DirectoryInode:
     def fail_sync(self) -> None:
         self._names.drop()
 
-    def find(self, survives: Survival) -> "dict[str, Inode]":
+    def find(self, survives: Survival) -> dict[str, Inode]:
         """Return the entries after a power cut, ignoring renames between directories."""
         found: dict[str, Inode | None] = {**self.entries, **dict(self._names.find(survives))}
         return {name: inode for name, inode in found.items() if inode is not None}

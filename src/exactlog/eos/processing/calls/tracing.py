@@ -29,7 +29,7 @@ class CallTracer:
         self._job = job
         self._tracer = trace.get_tracer("exactlog", __version__)
 
-    def begin(self, record: Record, headers: list[Header] | None) -> "CallSpan":
+    def begin(self, record: Record, headers: list[Header] | None) -> CallSpan:
         operation = "refill" if self._job.discards_output else "process"
         attributes: dict[str, str | int] = {
             "messaging.system": "kafka",

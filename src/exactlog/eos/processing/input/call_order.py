@@ -27,7 +27,7 @@ class Call[Item]:
     key: bytes | None
     input_bytes: int
     output_bytes: int | None = None
-    successor: "Call[Item] | None" = None
+    successor: Call[Item] | None = None
     final_error: BaseException | None = None
 
 

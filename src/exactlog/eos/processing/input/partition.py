@@ -43,7 +43,7 @@ class PendingRecord(Struct, eq=False):
     """
 
     record: Record
-    partition: "PartitionState"
+    partition: PartitionState
     rank: int = 0
     outputs: list[Output] | None = None
     rejections: int = 0

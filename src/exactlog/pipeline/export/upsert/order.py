@@ -182,7 +182,7 @@ def _require_order(unordered: pa.Table) -> None:
     )
 
 
-def _numbered(ranks: pa.Table, rows: "np.typing.NDArray[np.int64]") -> pa.Table:
+def _numbered(ranks: pa.Table, rows: np.typing.NDArray[np.int64]) -> pa.Table:
     """Add each record's position among the new ones, which is -1 if it has been exported, and its own timestamp."""
     return ranks.append_column("row", pa.array(rows, pa.int64())).append_column("own", ranks["timestamp"])
 

@@ -21,7 +21,7 @@ def with_unsent_cells(
     new: pa.Table,
     ranks: pa.Table,
     latest: pa.ChunkedArray,
-    read_stored: "Callable[[pa.Table], tuple[pa.Table, np.typing.NDArray[np.int64]]]",
+    read_stored: Callable[[pa.Table], tuple[pa.Table, np.typing.NDArray[np.int64]]],
     columns: ExportColumns,
     *,
     spans: SpanLookup | None,
@@ -74,7 +74,7 @@ def _numbered(rows: pa.Table, name: str) -> pa.Table:
     return rows.append_column(name, pa.array(np.arange(len(rows))))
 
 
-def _is_unsent(rows: pa.Table, name: str) -> "np.typing.NDArray[np.bool_]":
+def _is_unsent(rows: pa.Table, name: str) -> np.typing.NDArray[np.bool_]:
     lists = rows[UNSENT].combine_chunks()
     is_unsent = np.array(pc.and_not(lists.is_null(), rows[DELETED].fill_null(fill_value=False)), np.bool_)
     is_named = pc.equal(pc.utf8_lower(lists.flatten()), pc.utf8_lower(name))  # A rename may have changed the case.
