@@ -13,7 +13,7 @@ Tag 10000 marks a field that only exactlog writes.
 """
 
 import struct
-from typing import Annotated, Final, TypeAlias
+from typing import Annotated, Final
 
 from msgspec import Struct
 
@@ -136,7 +136,7 @@ class RegexTopics(Message):
     timestamp: Int64 = 0
 
 
-Value: TypeAlias = GroupEpoch | MemberMetadata | TargetEpoch | MemberTarget | MemberAssignment | RegexTopics
+type Value = GroupEpoch | MemberMetadata | TargetEpoch | MemberTarget | MemberAssignment | RegexTopics
 
 KINDS: Final[dict[int, type[Value]]] = {
     3: GroupEpoch,

@@ -6,11 +6,11 @@ cannot send back a record that is still being retried.
 
 import re
 from collections.abc import Sequence
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from exactlog.core.model.errors import DecodeError
 
-Header: TypeAlias = tuple[str, bytes | None]
+type Header = tuple[str, bytes | None]
 
 RETRY_INFIX: Final = ".exactlog-retry-"
 _TOPIC: Final = re.compile(rf"(.+){re.escape(RETRY_INFIX)}([1-9][0-9]*)")

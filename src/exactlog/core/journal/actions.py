@@ -2,7 +2,6 @@
 
 from collections.abc import Mapping
 from enum import Enum
-from typing import TypeAlias
 from uuid import UUID
 
 from msgspec import Struct
@@ -77,7 +76,7 @@ class Purge(Struct, frozen=True, kw_only=True):
     erase: bool = False
 
 
-Action: TypeAlias = Append | Mark | Delete | Purge
+type Action = Append | Mark | Delete | Purge
 
 
 class ActionRecord(Struct, frozen=True):

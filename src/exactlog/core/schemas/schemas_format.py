@@ -94,7 +94,7 @@ class SubjectClearing(Struct, frozen=True):
     subject: str | None
 
 
-Change: TypeAlias = VersionChange | SettingChange | SubjectDeletion | SubjectClearing
+type Change = VersionChange | SettingChange | SubjectDeletion | SubjectClearing
 
 
 class Entry(NamedTuple):

@@ -13,7 +13,7 @@ Handler: TypeAlias = Callable[[SubscribedEvent, Any], object]
 Reset: TypeAlias = Callable[[Any], object]
 """Creates an empty view. Its argument is a database connection."""
 
-Call: TypeAlias = Callable[[Handler, SubscribedEvent], bool]
+type Call = Callable[[Handler, SubscribedEvent], bool]
 """Calls a handler inside the target's open transaction, and returns whether that must commit before the next call.
 
 It raises `StaleReadError` if it has undone the call, because the earlier ones must commit first.

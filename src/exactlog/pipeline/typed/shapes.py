@@ -5,7 +5,7 @@ Numbers get the first of BIGINT, DOUBLE and DECIMAL that keeps every digit of al
 
 import re
 from decimal import Decimal, InvalidOperation
-from typing import Final, TypeAlias
+from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -59,9 +59,9 @@ class MapOf(Struct, frozen=True):
     item: Shape
 
 
-Shape: TypeAlias = "dict[str, Shape] | list[Shape] | MapOf | Numbers | str | None"
+type Shape = dict[str, Shape] | list[Shape] | MapOf | Numbers | str | None
 """A struct's fields, a list with the element's shape, a map, numbers, another scalar's DDL, or None if only NULL."""
-Fields: TypeAlias = "dict[str, Shape]"
+type Fields = dict[str, Shape]
 
 ANY_DOUBLE: Final = Numbers(309, 324, is_bigint=False)
 _NO_TYPE: Final = replace(ANY_DOUBLE, is_double=False)

@@ -8,7 +8,7 @@ the indexes and `touched` right.
 from bisect import bisect_right
 from collections.abc import Iterator
 from operator import attrgetter
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 from uuid import UUID
 
 from msgspec import Struct
@@ -39,7 +39,7 @@ class RetryDelay(Struct, frozen=True, eq=False):
     """One wait of some records for their next attempt. Like a lock, it is compared by identity."""
 
 
-Holder: TypeAlias = RecordLock | RetryDelay | FailureCause | None
+type Holder = RecordLock | RetryDelay | FailureCause | None
 """The reason why a run cannot be delivered now, or None if it is available."""
 
 
