@@ -5,7 +5,8 @@ migration tools compare only tables, and a view that depends on no table blocks 
 """
 # ruff: noqa: S608  a table's name is a constant
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
+from itertools import batched
 from typing import Final
 
 from exactlog.sql.database import Database
@@ -78,7 +79,7 @@ class StateTable:
         if self._database.guard.isolation_level == "serializable":
             return {key: self.get_in_batch(key) for key in keys}
         values: dict[str, str | None] = dict.fromkeys(keys)
-        for part in _parts(keys):
+        for part in batched(keys, _ENTRIES_PER_STATEMENT, strict=False):
             statement = f"SELECT key, value FROM {self._table} WHERE name = ? AND key IN ({', '.join('?' * len(part))})"
             values.update(self._database.execute(statement, [self._name, *part]).fetchall())
         return values
@@ -88,7 +89,7 @@ class StateTable:
 
     def put_all(self, entries: Mapping[str, str]) -> None:
         upsert = "ON CONFLICT (name, key) DO UPDATE SET value = excluded.value"
-        for part in _parts(list(entries)):
+        for part in batched(entries, _ENTRIES_PER_STATEMENT, strict=False):
             statement = f"INSERT INTO {self._table} VALUES {', '.join(['(?, ?, ?)'] * len(part))} {upsert}"
             self._database.execute(statement, [each for key in part for each in (self._name, key, entries[key])])
 
@@ -110,7 +111,3 @@ class StateTable:
 
     def _change(self, statement: str, *parameters: str) -> bool:
         return bool(self._database.execute(statement, [self._name, *parameters]).rowcount > 0)
-
-
-def _parts(keys: Sequence[str]) -> Iterator[Sequence[str]]:
-    return (keys[start : start + _ENTRIES_PER_STATEMENT] for start in range(0, len(keys), _ENTRIES_PER_STATEMENT))

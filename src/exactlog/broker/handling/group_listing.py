@@ -7,6 +7,7 @@ It has every group that exists from its start to its end, each exactly once.
 from asyncio.tasks import sleep
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from functools import partial
+from itertools import batched
 
 from msgspec import Struct
 
@@ -35,9 +36,9 @@ async def list_in_slices(runners: Iterable[Runner], *, idle_at_ms: int | None = 
     for runner in runners:
         group_ids = runner.machine.group_ids()
         waiters = []
-        for first in range(0, len(group_ids), CHEAP_ENTRIES_PER_TURN):
+        for some in batched(group_ids, CHEAP_ENTRIES_PER_TURN, strict=False):
             waiters.append(waiter := FutureWaiter())
-            read_latest(runner, partial(_read, group_ids[first : first + CHEAP_ENTRIES_PER_TURN], idle_at_ms), waiter)
+            read_latest(runner, partial(_read, some, idle_at_ms), waiter)
             await sleep(0)
         for waiter in waiters:  # only now, so that a busy shard's slices do not each wait for a commit of their own
             outcome = await waiter.outcome

@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 from functools import partial
+from itertools import batched
 
 from exactlog.client.ports import ClientSettings
 from exactlog.client.wire.cluster import Cluster
@@ -29,8 +30,7 @@ async def request_commit_spans(
     """Return the span of each offset. All are `UNKNOWN_SPAN` if the broker does not report spans."""
     what = f"read the commit times of {name}"
     spans: list[CommitSpan] = []
-    for start in range(0, len(offsets), SPANS_PER_REQUEST_MAX):
-        some = tuple(offsets[start : start + SPANS_PER_REQUEST_MAX])
+    for some in batched(offsets, SPANS_PER_REQUEST_MAX, strict=False):
         found = await retry(what, partial(_attempt, cluster, name, some, what), settings)
         if len(found) != len(some):
             return [UNKNOWN_SPAN] * len(offsets)

@@ -1,6 +1,7 @@
 """Requests the erasure of records, with exactlog's tagged fields of DeleteRecords."""
 
 from collections.abc import Callable, Iterator, Sequence
+from itertools import batched
 from typing import Final
 
 from msgspec.structs import replace
@@ -56,8 +57,8 @@ class WireErasure:
         check_collection("offsets", offsets)
         offsets = sorted(set(offsets))  # the broker returns each result only once
         counts = {}
-        for start in range(0, len(offsets), ERASURES_PER_PASS):
-            *others, last = together = offsets[start : start + ERASURES_PER_PASS]
+        for together in batched(offsets, ERASURES_PER_PASS, strict=False):
+            *others, last = together
             counts[last] = await self._await_last(topic_partition, together)
             # The others have normally ended too. An older or restarted broker starts them only now, and they share its
             # passes only if all are requested before any is awaited.

@@ -2,6 +2,7 @@
 
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Sequence
+from itertools import batched
 from typing import Final
 
 from exactlog.client.arguments import check_collection, check_names, check_number, check_partitions
@@ -114,10 +115,8 @@ class WireTransactionAdmin:
             for transactional_id in sorted(set(transactional_ids) - described.keys()):
                 by_address[await self._coordinators.address(transactional_id)].append(transactional_id)
             for requested in by_address.values():
-                for position in range(0, len(requested), IDS_PER_REQUEST_MAX):
-                    described.update(
-                        await describe_once(self._coordinators, requested[position : position + IDS_PER_REQUEST_MAX])
-                    )
+                for some in batched(requested, IDS_PER_REQUEST_MAX, strict=False):
+                    described.update(await describe_once(self._coordinators, some))
 
         await retry("describe transactions", attempt, self._settings)
         return {transactional_id: found for transactional_id, found in sorted(described.items()) if found is not None}

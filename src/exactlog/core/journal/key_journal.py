@@ -19,6 +19,7 @@ reported as a fork.
 """
 
 from collections.abc import Sequence
+from itertools import batched
 from typing import Final
 
 from exactlog.core.journal import state as states
@@ -163,8 +164,7 @@ class _PlanBuilder:
         self._has_head_to_put = True
 
     def _flush(self) -> None:
-        for start in range(0, len(self._rows), ROWS_PER_STEP_MAX):
-            rows = tuple(self._rows[start : start + ROWS_PER_STEP_MAX])
+        for rows in batched(self._rows, ROWS_PER_STEP_MAX, strict=False):
             self._steps.append(WriteRows(rows, self._segment_size))
         self._rows.clear()
         if self._has_head_to_put:

@@ -32,6 +32,7 @@ Unknown fields are ignored, as usual in protobuf. The added fields start at 101,
 
 import struct
 from collections.abc import Iterator
+from itertools import batched
 from typing import Final
 
 from msgspec import Struct
@@ -206,10 +207,10 @@ def _decode_runs(data: bytes) -> tuple[Run, ...]:
         raise DecodeError(f"the runs field has {len(steps)} numbers, but each run needs three")
     runs: list[Run] = []
     last_sequence = last_offset = 0
-    for index in range(0, len(steps), 3):
-        run = Run(last_sequence + steps[index], last_offset + steps[index + 1], steps[index + 2] + 1)
+    for sequence_step, offset_step, further in batched(steps, 3, strict=True):
+        run = Run(last_sequence + sequence_step, last_offset + offset_step, further + 1)
         last_sequence, last_offset = run.sequence + run.length - 1, run.offset + run.length - 1
-        if last_sequence >= _UINT64 or last_offset > _INT64_MAX or not steps[index]:
+        if last_sequence >= _UINT64 or last_offset > _INT64_MAX or not sequence_step:
             raise DecodeError(f"invalid run of length {run.length} from sequence {run.sequence} at offset {run.offset}")
         runs.append(run)
     return tuple(runs)

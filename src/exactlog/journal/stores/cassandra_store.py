@@ -12,9 +12,10 @@ Pointers do not use these timestamps. They move by lightweight transactions.
 """
 
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from datetime import date
 from functools import partial
+from itertools import batched
 from typing import Final, Self
 from uuid import UUID, uuid4
 
@@ -244,7 +245,7 @@ class CassandraJournalStore:
 
     async def ids(self, topic: str) -> AsyncIterator[str]:
         """See `EventualJournal.ids`."""
-        for segments in _chunks(await self._head_segments_of(topic)):
+        for segments in batched(await self._head_segments_of(topic), CONCURRENT_SEGMENTS_MAX, strict=False):
             queries = (self._session.execute(self._tables.bound("ids", topic, segment)) for segment in segments)
             for segment, rows in zip(segments, await all_of(queries), strict=True):
                 for (key_id,) in rows:
@@ -253,7 +254,7 @@ class CassandraJournalStore:
 
     async def due(self, topic: str, *, through: date) -> AsyncIterator[DueJournal]:
         """See `EventualJournal.due`."""
-        for segments in _chunks(await self._head_segments_of(topic)):
+        for segments in batched(await self._head_segments_of(topic), CONCURRENT_SEGMENTS_MAX, strict=False):
             queries = (
                 self._session.execute(self._tables.bound("due", topic, segment, through)) for segment in segments
             )
@@ -333,7 +334,7 @@ class CassandraJournalStore:
                 await session.execute_all(list(tables.put_rows(key, step, at_us=at_us)), guard)
             case DeleteRows(range=deleted, segment_size=size):
                 segments = await self._segments(key, deleted, size)
-                for chunk in _chunks(segments):
+                for chunk in batched(segments, CONCURRENT_SEGMENTS_MAX, strict=False):
                     await session.execute_all(
                         [tables.drop_segment(key, number, size, deleted, at_us=at_us) for number in chunk], guard
                     )
@@ -499,8 +500,3 @@ class CassandraJournalStore:
 
 def _snapshot_clock(topic: str) -> str:
     return f"{topic}:snapshots"
-
-
-def _chunks(segments: Sequence[int]) -> Iterator[Sequence[int]]:
-    for start in range(0, len(segments), CONCURRENT_SEGMENTS_MAX):
-        yield segments[start : start + CONCURRENT_SEGMENTS_MAX]

@@ -3,6 +3,7 @@
 
 from collections.abc import Sequence
 from datetime import date
+from itertools import batched
 from typing import Final
 from uuid import UUID
 
@@ -116,8 +117,7 @@ def select_head(connection: SqlConnection, key: JournalKey) -> HeadRow | None:
 def select_heads(connection: SqlConnection, topic: str, key_ids: Sequence[str]) -> dict[str, HeadRow]:
     """Return the head rows that exist for these ids."""
     heads: dict[str, HeadRow] = {}
-    for start in range(0, len(key_ids), _IDS_PER_QUERY):
-        some = key_ids[start : start + _IDS_PER_QUERY]
+    for some in batched(key_ids, _IDS_PER_QUERY, strict=False):
         found = connection.execute(
             f"SELECT {connection.full_id}, {_HEAD} FROM metajournal WHERE topic = ? "
             f"AND id IN ({', '.join('?' * len(some))})",

@@ -7,6 +7,7 @@ owner must then reopen the region.
 
 from collections.abc import Callable, Sequence
 from functools import partial
+from itertools import batched
 from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
@@ -16,7 +17,7 @@ from exactlog.core.model.errors import ExactlogError, NotFoundError
 from exactlog.core.model.flags import check_flags
 from exactlog.pipeline.connection import Connection, connection_to
 from exactlog.pipeline.errors import CHECKS
-from exactlog.pipeline.jobs.runner import Progress, chunks_of, run_in_waves, wait_for
+from exactlog.pipeline.jobs.runner import Progress, run_in_waves, wait_for
 from exactlog.wal import Wal
 from exactlog.wal.wal import NAMESPACE_DEFAULT
 
@@ -99,7 +100,7 @@ def clean_regions(
     CHECKS.collection("regions", regions)
     check_flags(dry_run=dry_run)
     ids = wait_for(_regions(bootstrap, namespace, regions))
-    pieces = list(chunks_of(ids, at_a_time=REGIONS_PER_TASK))
+    pieces = list(batched(ids, REGIONS_PER_TASK, strict=False))
     work = partial(_clean_some, bootstrap=bootstrap, namespace=namespace, is_dry_run=dry_run)
     outcomes: list[CleanedRegion] = []
     for wave_results in run_in_waves(spark, pieces, work, list[CleanedRegion], is_stopping=is_stopping):

@@ -7,6 +7,7 @@ request. A wave that has started always finishes. The driver receives only each 
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from contextlib import closing
 from functools import partial
+from itertools import batched
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -39,12 +40,6 @@ def _closed() -> InvariantError:
     return InvariantError("the event loop of a job was used after the job ended")
 
 
-def chunks_of[Piece](pieces: Sequence[Piece], *, at_a_time: int) -> Iterator[Sequence[Piece]]:
-    """Split the items into consecutive groups of `at_a_time`."""
-    for start in range(0, len(pieces), at_a_time):
-        yield pieces[start : start + at_a_time]
-
-
 def run_in_waves[Piece, Result](
     spark: "SparkSession",
     pieces: Sequence[Piece],
@@ -65,7 +60,7 @@ def run_in_waves[Piece, Result](
     Raises:
         ExactlogError: the error that `work` raised, or any other failure as `explain` reports it.
     """
-    for some in chunks_of(pieces, at_a_time=parallelism(spark)):
+    for some in batched(pieces, parallelism(spark), strict=False):
         if is_stopping():
             return
         yield _run_wave(spark, some, work, result_type)

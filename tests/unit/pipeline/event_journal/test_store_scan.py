@@ -13,7 +13,6 @@ from exactlog.core.model.errors import ConfigError, NotFoundError
 from exactlog.journal.stores.errors import StoreUrlError
 from exactlog.journal.stores.sqlite_store import SqliteJournalStore
 from exactlog.pipeline.event_journal.store_scan import KeyRange, key_ranges_of, open_key_range, reachable_url
-from exactlog.pipeline.jobs.runner import chunks_of
 from exactlog.testing.journal_store_contract.action_script import ActionScript, apply
 from tests.support.missing_packages import skip_without
 
@@ -30,14 +29,6 @@ def test_key_ranges_cover_each_segment_once(count):
     assert len(shares) == min(count, SEGMENTS)
     segments = [segment for share in shares for segment in share.segments()]
     assert sorted(segments) == list(range(SEGMENTS))
-
-
-@given(st.lists(st.integers()), st.integers(1, 7))
-def test_chunks_keep_all_items_in_order(pieces, at_a_time):
-    rounds = list(chunks_of(pieces, at_a_time=at_a_time))
-
-    assert [piece for some in rounds for piece in some] == pieces
-    assert all(1 <= len(some) <= at_a_time for some in rounds)
 
 
 @pytest.fixture
