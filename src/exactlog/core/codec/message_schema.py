@@ -16,8 +16,6 @@ structures subclass `Structure`, and `... | None` marks a nullable field.
 This module parses the declarations. `message_codec` compiles them into functions.
 """
 
-from __future__ import annotations
-
 from functools import cache
 from types import NoneType, UnionType
 from typing import (

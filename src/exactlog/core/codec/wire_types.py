@@ -19,8 +19,6 @@ All integers are big-endian.
 Null is a length or count of -1, which is a varint of 0 in flexible versions.
 """
 
-from __future__ import annotations
-
 from struct import calcsize
 from typing import Annotated, Final, TypeAlias
 from uuid import UUID

@@ -4,8 +4,6 @@ mypyc compiles this module like `record_scan`, whose notes apply here too. Each 
 and can be resumed, so that the cleaner's thread gives way to the event loop within a large batch.
 """
 
-from __future__ import annotations
-
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Final, final
 

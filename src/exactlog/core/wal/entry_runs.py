@@ -4,8 +4,6 @@ A write stores a table's entries next to each other, so their keys differ only i
 decodes and validates only the first key of such a *run*, and compares the bytes of the others with it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final, final
 

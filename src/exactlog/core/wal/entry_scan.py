@@ -1,9 +1,7 @@
 """The loops that visit every entry of a read or a recovery. mypyc compiles this module (see `exactlog.compiled`)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING, TypeVar, final
+from typing import TYPE_CHECKING, final
 
 from exactlog.core.record.record_scan import IS_COMPILED
 from exactlog.core.wal.entry_runs import KEY_BYTES, as_run
@@ -15,8 +13,6 @@ if TYPE_CHECKING:
 
     from exactlog.core.wal.region_meta import RegionMeta
     from exactlog.core.wal.table_meta import TableMeta
-
-T = TypeVar("T")
 
 
 def split_log_record(region: int, offset: int, key: bytes | None, value: bytes | None) -> tuple[int, int, bytes]:
@@ -77,7 +73,7 @@ class EntryScan:
         self._region = meta.region
         self._skipped = meta.skipped_offsets
 
-    def entries(self, records: Sequence[KeyedRecord], build: Callable[[int, int, bytes, int], T]) -> Iterator[T]:
+    def entries[T](self, records: Sequence[KeyedRecord], build: Callable[[int, int, bytes, int], T]) -> Iterator[T]:
         """Yield `build(table, sequence, payload, offset)` for each wanted entry in the next records or runs.
 
         A run must not contain a skipped offset.
