@@ -18,7 +18,7 @@ _STOP_TIMEOUT_S: Final = 15.0
 
 def service_of(
     workers: Iterable[object], config: Mapping[str, Any], clock: Clock, complete: Callable[[Sequence[str]], bool]
-) -> Service:
+) -> "Service":
     """Return a service for a test broker. `complete` gets a processor's topics, and says whether it created any."""
     from exactlog.eos.service import Service  # noqa: PLC0415  every pytest run imports this module
 
@@ -30,7 +30,7 @@ def service_of(
     )
 
 
-def finish(service: Service, outcome: Future[BaseException | None], *, timeout_s: float) -> None:
+def finish(service: "Service", outcome: Future[BaseException | None], *, timeout_s: float) -> None:
     """Wait for a started service. Raise its error, or a `TimeoutError` that says what each worker waits for."""
     __tracebackhide__ = True
     try:

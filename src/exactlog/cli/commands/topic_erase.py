@@ -75,14 +75,14 @@ def erase(
     _write(settings, report, dry_run=dry_run)
 
 
-def _confirm(report: ErasureReport) -> None:
+def _confirm(report: "ErasureReport") -> None:
     places = ", ".join(f"{each.records:,} in {each.archive or each.topic}" for each in report.erased)
     what = f"this permanently erases records: {places}"
     if not (sys.stdin.isatty() and click.confirm(f"{what}. Continue?", err=True)):
         raise InvalidUsageError(what, hint="Add --yes to confirm, or --dry-run to preview.")
 
 
-def _write(settings: Settings, report: ErasureReport, *, dry_run: bool) -> None:
+def _write(settings: Settings, report: "ErasureReport", *, dry_run: bool) -> None:
     rows = [asdict(each) for each in report.erased]
     unmatched = [key.decode(errors="backslashreplace") for key in report.unmatched_keys]
     if (output := settings.output_of_list()) != "table":
