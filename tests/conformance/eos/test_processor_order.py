@@ -260,6 +260,46 @@ def test_new_group_first_takes_the_records_that_are_compacted(broker):
     assert seen == [b"new", *processors.ORDERS, b"newest"]
 
 
+def write_and_compact(broker, topics):
+    """Write a key to each topic in turn, an hour apart. The value is the hour."""
+    for topic in set(topics):
+        broker.create_topic(topic, config={"cleanup.policy": "compact", "max.compaction.lag.ms": 60_000})
+    for hour, topic in enumerate(topics):
+        broker.clock.advance_ms(HOUR_MS)
+        for _ in range(2):
+            broker.produce(topic, hour, key=hour)
+    wait_until(
+        lambda: (
+            broker.clock.advance_ms(HOUR_MS) or sum(len(broker.records(each)) for each in set(topics)) == len(topics)
+        )
+    )
+
+
+def test_compacted_records_of_several_topics_keep_their_order(broker):
+    write_and_compact(broker, ["customers", "contracts"] * 2)
+    seen = []
+
+    options = {"topics": ["customers", "contracts"], "clock": broker.clock}
+    processor(broker, lambda record, _: seen.append(int(record.value())), **options).run(follow=False)
+
+    assert seen == [0, 1, 2, 3]
+
+
+def test_compacted_record_that_fails_lets_the_older_records_pass(broker):
+    def needs_the_orders(record, _transaction):
+        if record.topic() == "deliveries" and len(seen) < len(processors.ORDERS):
+            raise LookupError("no such order")
+        seen.append(record.topic())
+
+    write_and_compact(broker, ["deliveries"])
+    seen = []
+
+    options = {"topics": ["orders", "deliveries"], "retries": 5, "clock": broker.clock}
+    processor(broker, needs_the_orders, **options).run(follow=False)
+
+    assert seen == [*["orders"] * 5, "deliveries"]
+
+
 def test_pattern_begins_to_merge_when_it_selects_a_second_topic(broker, log, start):
     is_called, is_written = Event(), Event()
     start(log.handle, {"topic.metadata.refresh.interval.ms": 200}, topics=["^(usage|refunds)$"])

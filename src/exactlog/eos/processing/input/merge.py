@@ -12,7 +12,7 @@ A record from a fast clock would hold back the records behind it, and other part
 records are followed by a greater number of older ones, the few are merged at the time of their successors.
 
 Compaction keeps only a key's last value, which can be newer than the records that need an earlier one. So the records
-that were compacted before the group began go first.
+that were compacted before the group began go first, in the order of their own times.
 """
 
 from collections.abc import Callable, Collection, Iterable
@@ -32,6 +32,8 @@ LOOKAHEAD: Final = 32
 """A record's time is final once this many follow it."""
 AHEAD_MS_MAX: Final = 3_600_000
 """By default, a broker rejects a timestamp that is further ahead of its clock."""
+COMPACTED_LEAD_MS: Final = 2**50
+"""It places a compacted record before all others, at a time below -1."""
 _JITTER_MS: Final = 1_000
 _TIME: Final = attrgetter("time_ms")
 
@@ -57,7 +59,7 @@ class TimeMerge:
             partition = pending.partition
             pending.time_ms = time_ms = time_of(pending.record)
             if partition.last_polled_offset < partition.compacted_end:
-                pending.time_ms = 0
+                pending.time_ms -= COMPACTED_LEAD_MS
             elif time_ms >= partition.peak_ms:
                 partition.peak_ms = time_ms
             elif time_ms < partition.peak_ms - _JITTER_MS and self._delays.delay_ms(partition.key[0]) is None:

@@ -125,7 +125,8 @@ def _has_many(partition: PartitionState) -> bool:
 
 
 def _time_of_first_records(partition: PartitionState) -> int:
-    return median_low(each.time_ms for each in islice(partition.unhandled, LOOKAHEAD))
+    """Return 0 for compacted records, so that their lead does not make them late for a new group."""
+    return max(median_low(each.time_ms for each in islice(partition.unhandled, LOOKAHEAD)), 0)
 
 
 def _may_be_overtaken(
