@@ -20,7 +20,7 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
 from exactlog.eos import ConfigError, Processor, RecordFailedError
 from exactlog.eos.processing.calls.handlers import InvalidValueError, combined
-from tests.conformance.eos import processors
+from tests.conformance.eos import outboxes, processors
 from tests.conformance.eos.processors import KINDS, ORDERS, invoices, of_kind, processor
 
 if TYPE_CHECKING:
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from confluent_kafka import Message as KafkaMessage
     from shop import OrderMessage
 
-broker = processors.broker
+broker, url = processors.broker, outboxes.url
 
 
 @dataclass
@@ -332,11 +332,12 @@ async def with_async_session(order, transaction):
 
 
 @pytest.mark.parametrize("handle", [with_session, with_session_in_lists, with_async_session])
-def test_session_sends_the_changes_of_each_call_that_returns(broker, tmp_path, handle):
-    engine = create_engine(f"sqlite:///{tmp_path}/shop.db")
+def test_session_sends_the_changes_of_each_call_that_returns(broker, url, handle):
+    engine = create_engine(url.replace("postgresql:", "postgresql+psycopg:"))
     Base.metadata.create_all(engine)
     is_async = handle is with_async_session
-    database = create_async_engine(f"sqlite+aiosqlite:///{tmp_path}/shop.db") if is_async else engine
+    async_url = url.replace("sqlite:", "sqlite+aiosqlite:").replace("postgresql:", "postgresql+asyncpg:")
+    database = create_async_engine(async_url) if is_async else engine
     handlers = {"handle": None, "handle_batch": handle} if handle is with_session_in_lists else {"handle": handle}
 
     processor(broker, **handlers, database=database, retries=0, dead_letter_topic="failed").run(follow=False)
