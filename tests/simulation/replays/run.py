@@ -215,9 +215,11 @@ class Run:
 
     # --- the end ---
 
+    def _retry_topics(self):
+        return [f"{self.group}.exactlog-retry-{step + 1}" for step in range(len(self._steps_s))]
+
     def _finish(self):
-        retries = [f"{self.group}.exactlog-retry-{step + 1}" for step in range(len(self._steps_s))]
-        topics = [self._orders, self._returns, *retries, self._timeouts]
+        topics = [self._orders, self._returns, *self._retry_topics(), self._timeouts]
         self._wait_for(topics[:2], live_count=10)
         self._is_calm = True
         self._failures_left.clear()
@@ -239,6 +241,14 @@ class Run:
                 for kind, number, era in map(str.split, entries)
                 if int(era) >= self._covered_in[int(number)]
             )
-            assert not (missing := Counter(wanted) - found), f"{name} are missing: {list(missing)}"
-            assert not (doubled := found - Counter(wanted)), f"{name} are doubled: {list(doubled)}"
+            assert not (missing := Counter(wanted) - found), f"{name} are missing: {self._trace(missing)}"
+            assert not (doubled := found - Counter(wanted)), f"{name} are doubled: {self._trace(doubled)}"
         self.counts["orders"] += len(self._covered_in)
+
+    def _trace(self, entries):
+        """List the records of some entries' orders, because the timing of a failed seed cannot be repeated."""
+        numbers = {entry.split()[1].encode() for entry in entries}
+        topics = [self._orders, self._returns, *self._retry_topics(), self._timeouts, self._letters, self._invoices]
+        records = [each for topic in topics for each in self._broker.records(topic)]
+        traced = [each for each in records if numbers & set(each.value.split()[:2])]
+        return "\n".join(map(str, [list(entries), *traced]))
