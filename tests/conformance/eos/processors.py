@@ -9,6 +9,7 @@ import pytest
 from sqlalchemy.ext.asyncio import create_async_engine
 
 from exactlog.client import TopicPartition
+from exactlog.core.group.consumer_group import ConsumerGroup
 from exactlog.core.group.ownership import Ownership
 from exactlog.eos import Processor
 from exactlog.testing import Broker
@@ -44,6 +45,7 @@ def broker():
 def unchecked_ownership(monkeypatch):
     """Make the coordinator accept commits of lost partitions, as Apache Kafka does, so it hides no client's fault."""
     monkeypatch.setattr(Ownership, "partition_to_reject", lambda *_: None)
+    monkeypatch.setattr(ConsumerGroup, "partition_of_another", lambda *_: None)
 
 
 def processor(broker, handle=copy, config=(), **options):

@@ -53,10 +53,8 @@ def commit_transactional_offsets(
     If pending offsets would exceed their memory limit, the client gets a retriable error.
     """
     error = _check_transactional_committer(group, request)
-    if error is ErrorCode.NONE and isinstance(group, ClassicGroup):
-        rejection = _reject_lost_partition(group, request)
-        if rejection is not None:
-            return rejection
+    if error is ErrorCode.NONE and group is not None and (rejection := _reject_lost_partition(group, request)):
+        return rejection
     size_bytes = pending_bytes_now + sum(pending_bytes(new.metadata) for new in request.offsets)
     if error is ErrorCode.NONE and size_bytes > PENDING_OFFSETS_BYTES_MAX:
         error = ErrorCode.COORDINATOR_NOT_AVAILABLE
@@ -65,13 +63,17 @@ def commit_transactional_offsets(
     return CommitOutcome(tuple(_commit_one(request.group_id, new, draft) for new in request.offsets))
 
 
-def _reject_lost_partition(group: ClassicGroup, request: TransactionalCommitRequest) -> CommitOutcome | None:
+def _reject_lost_partition(group: Group, request: TransactionalCommitRequest) -> CommitOutcome | None:
     """Reject the transaction of a member that has lost one of its partitions, or return None. See `ownership.py`."""
-    member = group.members.get(request.member_id)
-    lost = None if member is None else group.ownership.partition_to_reject(request, member, group.protocol_name)
+    if request.member_id not in group.members:
+        return None
+    if isinstance(group, ConsumerGroup):
+        lost = group.partition_of_another(request)
+    else:
+        lost = group.ownership.partition_to_reject(request, group.members[request.member_id], group.protocol_name)
     if lost is None:
         return None
-    is_new = group.ownership.note_rejection(request)
+    is_new = isinstance(group, ConsumerGroup) or group.ownership.note_rejection(request)
     return CommitOutcome((ErrorCode.ILLEGAL_GENERATION,) * len(request.offsets), lost if is_new else None)
 
 

@@ -25,7 +25,14 @@ from exactlog.core.group.consumer_group_format import (
     Value,
 )
 from exactlog.core.group.reconciliation import Assignment
-from exactlog.core.group.requests import CONSUMER, ConsumerDescription, ConsumerGroupDescription, GroupOverview
+from exactlog.core.group.requests import (
+    CONSUMER,
+    ConsumerDescription,
+    ConsumerGroupDescription,
+    GroupOverview,
+    TransactionalCommitRequest,
+)
+from exactlog.core.model.ids import TopicPartition
 from exactlog.core.protocol.consumer_protocol_format import PROTOCOL_TYPE
 
 _FIRST_EPOCH: Final = 1  # a member epoch is never 0, which means "joining"
@@ -106,6 +113,19 @@ class ConsumerGroup:
     def owner(self, topic_id: UUID, partition: int) -> str | None:
         """Return the member that has a partition assigned or is still revoking it."""
         return self._owners.get(topic_id, {}).get(partition)
+
+    def partition_of_another(self, request: TransactionalCommitRequest) -> TopicPartition | None:
+        """Return a partition of a member's commit that another member owns.
+
+        The current epoch does not rule that out. librdkafka's heartbeat can leave out a partition that it is still
+        starting, so the partition moves although the member goes on to read it. Every such commit must fail, because
+        the member learns of the move only after its next heartbeats. Classic members keep their own protocol's rules.
+        """
+        if request.member_id not in self.classic_members:
+            for new in request.offsets:
+                if self.owner(new.topic_id, new.topic_partition.partition) not in {None, request.member_id}:
+                    return new.topic_partition
+        return None
 
     def assignment(self, member_id: str) -> Assignment:
         """Return a member's current assignment."""

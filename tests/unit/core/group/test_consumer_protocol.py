@@ -158,6 +158,20 @@ def test_old_epoch_may_commit_only_partitions_owned_since_then(revoking, commit)
     assert error("a", 2, 3) is ErrorCode.STALE_MEMBER_EPOCH
 
 
+def test_current_epoch_may_commit_no_partition_of_another_member_in_a_transaction(revoking):
+    group = revoking
+
+    def error(commit, *partitions):
+        waiting = commit(group.offsets_of(*partitions), member_id="a", generation_id=3, understands_missing_group=True)
+        return waiting.outcome.errors[0]
+
+    group.beat("a", 2, owned=group.of(0, 1))
+    assert error(group.commit_in_transaction, 0, 3) is ErrorCode.NONE, "the next owner waits for this transaction"
+    assert group.beat("b", 3).assignment == group.of(2, 3)
+    assert [error(group.commit_in_transaction, 0, 3) for _ in range(2)] == [ErrorCode.ILLEGAL_GENERATION] * 2
+    assert error(group.commit_in_transaction, 0, 1) is error(group.commit_offset, 3) is ErrorCode.NONE
+
+
 def test_empty_group_changes_protocol_in_both_directions_and_keeps_its_offsets(group):
     (classic,) = group.stable_group(1)
     group.commit_offset(5, member_id=classic, generation_id=1)

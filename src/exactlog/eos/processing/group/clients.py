@@ -20,7 +20,7 @@ from confluent_kafka import Consumer, KafkaError, KafkaException, TopicPartition
 
 from exactlog.core.model.errors import ConfigError
 from exactlog.eos.errors import FatalError, FencedError, RetriableError
-from exactlog.eos.processing.group.membership import CooperativeGuard, EagerGuard, IncrementalGuard, MembershipGuard
+from exactlog.eos.processing.group.membership import CooperativeGuard, EagerGuard, EpochGuard, MembershipGuard
 from exactlog.eos.processing.group.unassigned import UnassignedTopics
 from exactlog.eos.processing.job import ProcessorJob
 from exactlog.eos.runtime.admin import GroupPhase, TopicAdmin
@@ -88,10 +88,11 @@ class ClientPair:
 
     def _new_guard(self) -> MembershipGuard:
         if not self.is_classic:
-            return IncrementalGuard(self.consumer)
+            return EpochGuard(self.consumer, self)
         return EagerGuard(self.consumer) if self.is_eager else CooperativeGuard(self.consumer, self)
 
-    def subscribe(self, **callbacks: Callable[..., None]) -> None:
+    def subscribe(self, check_offsets: Callable[[], None], **callbacks: Callable[..., None]) -> None:
+        self._check_offsets = check_offsets
         self.unassigned = UnassignedTopics(
             self._admin, self._options.group, self._job.topics if self.is_classic else ()
         )
@@ -104,6 +105,16 @@ class ClientPair:
 
     def has_input_changed(self) -> bool:
         return self._partition_counts() != self._first_input
+
+    def confirm_partitions(self) -> bool:
+        """Check the offsets last, so that they show the commits of a worker that has had a partition in between."""
+        if (group := self._admin.describe_group(self._options.group)) is not None:
+            own = [each for each in group.members if each.member_id == self.consumer.memberid()]
+            given = {partition for each in own for partition in each.assignment.topic_partitions}
+            if not given.issuperset(self.consumer.assignment()):
+                return False
+        self._check_offsets()
+        return True
 
     def _partition_counts(self) -> dict[str, int]:
         """List the subscribed topics. The consumer must not do that, because a change would make it join."""

@@ -41,6 +41,9 @@ class GroupProbe(Protocol):
     def has_input_changed(self) -> bool:
         """Return whether the subscribed topics or their partitions have changed since the consumer was created."""
 
+    def confirm_partitions(self) -> bool:
+        """Return whether the group gives the consumer's partitions to it. Raise if another worker has committed one."""
+
 
 class MembershipGuard:
     """Follows one consumer's rebalances.
@@ -92,13 +95,17 @@ class EagerGuard(MembershipGuard):
 
 
 class IncrementalGuard(MembershipGuard):
-    """Commits with the current epoch, because the consumer protocol moves a partition only after its revocation.
+    """Commits only with the member id that has got the partitions.
 
-    That holds only while the member id lasts. If a static member is expelled while it rejoins, librdkafka takes a new
-    id and keeps its partitions, although other members may have processed them in between.
+    If a static member is expelled while it rejoins, librdkafka takes a new id and keeps its partitions, although other
+    members may have processed them in between.
     """
 
     _owner_id: str | None = None  # the member id at the last assignment that began without partitions
+
+    def __init__(self, consumer: Any, probe: GroupProbe) -> None:
+        super().__init__(consumer)
+        self._probe = probe
 
     def note_assignment(self) -> None:
         member_id = self._consumer.memberid()
@@ -110,6 +117,28 @@ class IncrementalGuard(MembershipGuard):
     def for_commit(self) -> object:
         metadata = self._current()
         return metadata if self._consumer.memberid() == self._owner_id else None
+
+
+class EpochGuard(IncrementalGuard):
+    """With the consumer protocol, confirms the partitions before the first commit of each epoch and assignment.
+
+    The coordinator moves a partition once its owner's heartbeat no longer lists it. librdkafka's heartbeats during a
+    join, or after a lost connection, leave out an assignment that it is still serving. The member then reads a moved
+    partition with a valid epoch. Each such move raises the epoch, so one confirmation covers an epoch.
+    """
+
+    _confirmed: object = None
+
+    def note_assignment(self) -> None:
+        self._confirmed = None
+        super().note_assignment()
+
+    def for_commit(self) -> object:
+        metadata = super().for_commit()
+        if metadata is not None and metadata != self._confirmed and not self._probe.confirm_partitions():
+            return None
+        self._confirmed = metadata
+        return metadata
 
 
 class CooperativeGuard(IncrementalGuard):
@@ -140,10 +169,6 @@ class CooperativeGuard(IncrementalGuard):
     _is_revoking = False  # from `on_revoke` until the `on_assign` that completes it
     _has_unchecked_revocation = False
     _polled_at = -inf
-
-    def __init__(self, consumer: Any, probe: GroupProbe) -> None:
-        super().__init__(consumer)
-        self._probe = probe
 
     def note_assignment(self) -> None:
         self._assigned = self._consumer.consumer_group_metadata()

@@ -67,6 +67,7 @@ class PositionTracker:
         self._database_check = None if sql is None else DatabaseCheck(job, admin, sql)
         self._cluster_id = ""
         self._reached: dict[PartitionKey, ReadPosition] = {}  # also of revoked partitions
+        self._committed: dict[PartitionKey, int | None] = {}  # the group's offsets, as this worker has left them
         self._begun_check: Callable[[], Histories] | None = None
         self._save_at = 0.0
         self._checked_at = monotonic()
@@ -116,6 +117,7 @@ class PositionTracker:
         points = {}
         for partition, position in positions.items():
             self._reached[partition] = position
+            self._committed[partition] = _offset_in(groups, partition)
             unsent = [] if self._sql is None else self._sql.unsent(partition)
             # The start lies after the stored output. If it committed first, a crash would lose that output.
             needs_save = not unsent and groups.get(partition) != offsets[partition]
@@ -125,6 +127,13 @@ class PositionTracker:
         has_backlog = any(position.offset < histories[each].end_offset for each, position in positions.items())
         self._save_at = monotonic() + _SAVE_DELAY_S if has_backlog else 0.0
         return points
+
+    def check_group_offsets(self, consumer: Any, assignment: Assignment) -> None:
+        """Raise `RestartNeededError` if a started partition has had another owner since."""
+        started = [each.key for each in assignment if each.history is not None]
+        groups = self._group_offsets(consumer, started) if started else {}
+        if groups is None or any(_offset_in(groups, each) != self._committed[each] for each in started):
+            raise RestartNeededError("another worker has committed offsets of its partitions")
 
     def check_database_after_outage(self) -> None:
         """Notice a failover that has lost only the rows of other workers. Raises `DatabaseOutageError`."""
@@ -289,10 +298,15 @@ class PositionTracker:
 
     def note_committed(self, assignment: Assignment, positions: Mapping[PartitionKey, ReadPosition]) -> None:
         self._reached |= positions
-        for key in positions:
+        for key, position in positions.items():
+            self._committed[key] = position.offset
             assignment.partitions[key].unsaved = None
         if self._sql is not None:
             self._sql.note_committed(positions)
 
     def _as_offset(self, partition: PartitionKey, position: ReadPosition) -> GroupOffset:
         return self._job.passes.current[partition]._replace(position=position)
+
+
+def _offset_in(groups: Mapping[PartitionKey, GroupOffset], partition: PartitionKey) -> int | None:
+    return groups[partition].position.offset if partition in groups else None
