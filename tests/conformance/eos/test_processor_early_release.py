@@ -8,7 +8,7 @@ import pytest
 from exactlog.eos.processing.group.clients import ClientPair
 from exactlog.testing import Broker
 from tests.conformance.eos import processors
-from tests.conformance.eos.processors import HeldHandler, copy, counts, final_invoices, hold, invoices
+from tests.conformance.eos.processors import HeldHandler, copy, counts, final_invoices, invoices
 from tests.http.support import with_client
 from tests.support.waiting import TIMEOUT_S, wait_until
 
@@ -66,11 +66,9 @@ def test_worker_commits_no_partition_that_has_moved_during_its_start(broker, sta
     with HeldHandler() as held:
         first = begin_move(broker, start, slow_start, held)[0]
         wait_until(lambda: held.calls)
-        with hold(broker, "ConsumerGroupHeartbeat", client_id="first"):
+        with broker.faults.fail("ConsumerGroupHeartbeat", "COORDINATOR_LOAD_IN_PROGRESS", client_id="first"):
             slow_start.may_continue.set()
-            wait_until(
-                lambda: len(invoices(broker)) == len(ORDERS) or "aborted" in counts(first, "commit_seconds_count")
-            )
+            wait_until(lambda: held.calls[0] in invoices(broker) or "aborted" in counts(first, "commit_seconds_count"))
         assert held.calls[0] not in invoices(broker)
 
     assert sorted(final_invoices(broker)) == ORDERS

@@ -13,6 +13,7 @@ _TIMEOUT_S: Final = 1.0
 _TRANSIENT: Final = frozenset(
     {
         "_TIMED_OUT",
+        "_TIMED_OUT_QUEUE",
         "_TRANSPORT",
         "_WAIT_COORD",
         "NOT_COORDINATOR",
