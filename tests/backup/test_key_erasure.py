@@ -357,6 +357,22 @@ def test_every_part_of_an_archive_loses_the_key_and_keeps_the_rest(
     assert ([row["key"] for row in history(broker)], files_with("of bob", tmp_path)) == ([b"cy"] * 3, [])
 
 
+def test_archive_in_a_bucket_is_erased_only_once_its_old_objects_are_deleted(broker, erase, run, bucket):
+    url = "s3://bucket/history"
+    write(broker, "ann", "bob")
+    run(broker, "topic", "trim", "usage", "--to", "end", "--archive", url, "--yes")
+    before = {name for name in bucket.objects if "/data/" in name}
+    bucket.fault = lambda method, _key: (403, "AccessDenied") if method in {"DELETE", "POST"} else None
+    assert "exit" in erase(broker)
+    bucket.fault = lambda _method, _key: None
+
+    report = erase(broker)
+
+    assert before.isdisjoint(bucket.objects)
+    assert [row["key"] for row in history(broker)] == [b"bob"]
+    assert any(url in line and "versioned" in line for line in report["remains"])
+
+
 def test_archive_of_a_dead_letter_topic_is_erased_even_if_the_topic_is_empty(broker, erase, archive, tmp_path):
     broker.create_topic("failed", config={"file.delete.delay.ms": 0})
     write(broker, "ann")

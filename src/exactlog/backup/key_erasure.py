@@ -32,6 +32,7 @@ from exactlog.client.copy_topics import has_forwarded_headers, is_declared_for_c
 from exactlog.client.ports import LATEST, Client
 from exactlog.client.redrive_plan import offsets_at
 from exactlog.client.unread_losses import find_losses
+from exactlog.clouds.addresses import is_bucket_url
 from exactlog.core.backup.known_archives_format import KnownArchive
 from exactlog.core.group.retry_format import retry_step_of
 from exactlog.core.model.errors import DataLossError, ExactlogError, NotFoundError, UnavailableError, UnsupportedError
@@ -299,6 +300,8 @@ class KeyEraser:
         for part in new:
             if matches := self._parts[part.store.url]:
                 self._count(topic, part.location, matches)
+            if is_bucket_url(part.location) and topic in self._changed_topics():
+                self._notes[f"If the bucket of {part.location} is versioned, delete its old versions too."] = None
         return parts
 
     def _changed_topics(self) -> set[str]:
