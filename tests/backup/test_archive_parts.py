@@ -7,6 +7,7 @@ import shutil
 import pytest
 
 from exactlog.backup import archive_table, create_backup, list_cuts, restore_backup, verify_backup
+from exactlog.cli.progress import Progress
 from exactlog.errors import DamageError
 from exactlog.testing import Broker
 from tests.backup.archiving import (
@@ -188,6 +189,16 @@ def test_archive_by_time_reports_the_older_records_behind_a_newer_one(broker, ar
     assert "-p 0 --to 6" in archive.messages
     assert archive("@1970-01-02T00:00:02Z") == [1]
     assert "older" not in archive.messages
+
+
+def test_search_for_older_records_shows_its_progress(broker, archive, monkeypatch):
+    shown = []
+    monkeypatch.setattr(Progress, "update", lambda bar, done: shown.append((done, bar.total)))
+    fill(broker, numbers(5, 9))
+
+    assert archive("@1970-01-02T00:00:01Z") == [0]
+
+    assert shown == [(4, 4)]
 
 
 def test_only_the_first_archive_of_a_topic_explains_the_reads(broker, archive):

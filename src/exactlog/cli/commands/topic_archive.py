@@ -92,8 +92,11 @@ async def _report_older(client: Client, ends: Offsets, time_ms: int | None, sett
     stable = await ends_of(client, list(ends), isolation=IsolationLevel.READ_COMMITTED)
     for name, start in ends.items():
         count = last = 0
-        with suppress(OffsetOutOfRangeError):  # A retention is deleting them.
+        # A retention can be deleting the records.
+        with suppress(OffsetOutOfRangeError), step_progress(settings) as progress:
             async for batches in client.consume_batches(name, start, max(start, stable[name])):
+                unit = f"offsets of {name} searched for older records"
+                progress(unit, batches[-1][0].next_offset - start, stable[name] - start)
                 for header, batch in batches:
                     times = record_times(header, batch)
                     # In the first batch, all records up to the first newer one are archived.
