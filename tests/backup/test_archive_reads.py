@@ -2,13 +2,15 @@
 
 import json
 import shutil
+from contextlib import closing
 
 import pytest
 
-from exactlog.backup import create_backup
+from exactlog.backup import create_backup, cut_filesystem
 from exactlog.backup.directory_store import DirectoryStore
 from exactlog.errors import (
     BackupUnavailableError,
+    DamageError,
     DataLossError,
     InvalidOptionError,
     LogChangedError,
@@ -16,6 +18,9 @@ from exactlog.errors import (
     OffsetOutOfRangeError,
 )
 from exactlog.pipeline import Connection, read_arrow
+from exactlog.pipeline.read.read_options import parse_read_options
+from exactlog.pipeline.read.source import Slice
+from exactlog.pipeline.read.source_factory import open_source
 from exactlog.testing import Broker, Security
 from tests.backup.archiving import (
     PART_1,
@@ -119,6 +124,28 @@ def test_until_skips_the_later_parts(archived, tmp_path):
     shutil.rmtree(tmp_path / "first" / "archive-parts" / "000002")
 
     assert history(archived, until=at(3)) == numbers(0, 3)
+
+
+@pytest.mark.parametrize("is_path", [False, True])
+@pytest.mark.parametrize("read_before", [1, 9])
+@pytest.mark.usefixtures("small_objects")
+def test_read_continues_if_an_erasure_replaces_a_part(broker, archive, tmp_path, monkeypatch, *, is_path, read_before):
+    monkeypatch.setattr(cut_filesystem, "_CACHED_BYTES_MAX", 0)
+    fill(broker, numbers(0, 24))
+    assert (archive(8), archive(24)) == ([8], [24])
+    log = {"path": str(tmp_path / "first")} if is_path else {"bootstrap": broker.bootstrap_servers}
+    with closing(open_source(parse_read_options({**log, "archives": "true"}))) as source:
+        [extent] = source.extents().values()
+        batches = source.batches(Slice("usage", 0, extent.start_offset, extent.end_offset, extent.version))
+        found = [next(batches)]
+        while found[-1].header.next_offset < read_before:
+            found.append(next(batches))
+
+        assert command(broker, "topic", "erase", "usage", "--key=6", "--key=22", "--yes") == 0
+
+        found += batches
+    assert [each.header.base_offset for each in found] == list(range(0, 24, 4))
+    assert found[-1].header.record_count == 3
 
 
 def test_archive_after_the_plan_loses_no_row(broker, archive):

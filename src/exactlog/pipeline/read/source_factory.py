@@ -52,6 +52,11 @@ class ArchivedBackup(ArchivedDirectory, BackupSource):
     def _includes_archives(self) -> bool:
         return self.is_archive or super()._includes_archives
 
+    def _reopen_parts(self) -> None:
+        super()._reopen_parts()
+        if self._archive_parts:
+            self._use(*self._location.open(self._archive_parts[-1]))
+
 
 type LogSource = ArchivedBroker | ArchivedDirectory
 

@@ -133,6 +133,25 @@ class WithArchives(_Log):
         return super().counts_from_headers([each for each in pieces if each.end_offset > self._archived_end(each)])
 
     def batches(self, piece: Slice) -> Iterator[VisibleBatch]:
+        reached, failed_at = piece.start_offset, None
+        while failed_at is None or reached < piece.end_offset:
+            try:
+                for batch in self._batches(piece if reached == piece.start_offset else _from(piece, reached)):
+                    yield batch
+                    reached = batch.header.next_offset
+            except CutPrunedError:
+                if failed_at == reached:
+                    raise
+                failed_at = reached
+                self._reopen_parts()
+            else:
+                return
+
+    def _reopen_parts(self) -> None:
+        """Move to the newest cut of each part, because an erasure has replaced one."""
+        self._parts.refresh()
+
+    def _batches(self, piece: Slice) -> Iterator[VisibleBatch]:
         name, reached = TopicPartition(piece.topic, piece.partition), piece.start_offset
         self._prepare(piece)
         while True:
@@ -155,20 +174,9 @@ class WithArchives(_Log):
     def _archived_batches(self, name: TopicPartition, span: Span) -> Iterator[VisibleBatch]:
         if span.url is None:
             raise _gap(name, span)
-        reached, failed_at = span.offsets.start, None
-        while span.part is not None and reached < span.offsets.stop:
-            try:
-                with self._parts.reading(name, span) as part:
-                    for batch in part.batches(Slice(*name, reached, span.offsets.stop)):
-                        yield batch
-                        reached = batch.header.next_offset
-            except CutPrunedError:  # An erasure has replaced the part's cut.
-                if failed_at == reached:
-                    raise
-                failed_at = reached
-                self._parts.refresh()
-            else:
-                return
+        if span.part is not None:
+            with self._parts.reading(name, span) as part:
+                yield from part.batches(Slice(*name, span.offsets.start, span.offsets.stop))
 
     def close(self) -> None:
         self._parts.refresh()
