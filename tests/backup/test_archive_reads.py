@@ -283,6 +283,21 @@ def test_data_directory_its_partition_and_its_backup_know_the_archives(archive, 
             values(path, topics=["usage"])
 
 
+def test_corrupt_log_of_the_groups_fails_a_trimmed_topics_read_and_names_the_way_out(tmp_path, capsys):
+    with Broker(tmp_path) as broker:
+        fill(broker, numbers(0, 4))
+        trim(broker, capsys, 2)
+        assert command(broker, "group", "reset-offsets", "billing", "usage:0", "--to", "end") == 0
+    for commit in tmp_path.glob("topic=__consumer_offsets-*/_delta_log/*.json"):
+        commit.write_text("corrupt")
+
+    with pytest.raises(DamageError) as caught:
+        values(tmp_path, topics=["usage"])
+
+    assert "archives=False" in caught.value.hint
+    assert values(tmp_path, topics=["usage"], archives=False) == numbers(2, 4)
+
+
 def test_reader_needs_no_permission_on_groups(archive):
     security = Security({"admin": "first secret", "analyst": "second secret"}, protocol="SASL_PLAINTEXT", acls=True)
     with Broker(security=security) as archive.broker:

@@ -10,7 +10,7 @@ Without the option, a new read calls `require_choice`, which fails if it would o
 """
 
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -19,7 +19,7 @@ from exactlog.backup.reader import CutPrunedError
 from exactlog.core.backup.backup_format import RangeTimes
 from exactlog.core.backup.known_archives_format import KnownArchive
 from exactlog.core.log.positions import PartitionHistory, ReadPosition
-from exactlog.core.model.errors import LogChangedError, NotFoundError, OffsetOutOfRangeError
+from exactlog.core.model.errors import ExactlogError, LogChangedError, NotFoundError, OffsetOutOfRangeError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.errors import ArchivedRecordsError
 from exactlog.pipeline.read.archive_parts import ArchiveParts, Span
@@ -53,6 +53,10 @@ if TYPE_CHECKING:
 
 else:
     _Log = object
+
+_ONLY_THE_TOPIC: Final = (
+    "The list of a topic's archives is stored with the groups. To read without it, pass archives=False (--no-archives)."
+)
 
 
 class _Archived(NamedTuple):
@@ -292,7 +296,11 @@ class WithArchives(_Log):
         """Return the archives of those partitions that have any which this source may read."""
         trimmed = [name for name in names if self._starts.get(name)] if self._may_read_archives else []
         if missing := [name for name in trimmed if name not in self._archived]:
-            found = self.known_archives(missing)
+            try:
+                found = self.known_archives(missing)
+            except ExactlogError as error:
+                error.hint = f"{_ONLY_THE_TOPIC} {error.hint}".rstrip()
+                raise
             given = self._read.archives if isinstance(self._read.archives, tuple) else ()
             histories = super().histories([name for name in missing if given or found[name]])
             lists = {name: list(found[name]) for name in histories}
