@@ -42,6 +42,36 @@ def test_lagging_stream_continues_through_the_parts(archive, tmp_path, kind, log
         assert values_of(query) == numbers(0, 10)
 
 
+@pytest.mark.parametrize("kind", [StreamQuery, QueryBeforeSpark42])
+@pytest.mark.parametrize("is_path", [False, True])
+def test_stream_that_tolerates_losses_begins_after_the_archive_and_skips_no_later_part(
+    archive, tmp_path, kind, is_path
+):
+    with Broker(tmp_path / "data") as archive.broker:
+        log = {"path": tmp_path / "data"} if is_path else {"bootstrap": archive.broker.bootstrap_servers}
+        query = kind(["value"], **log, failOnDataLoss=False)
+        fill(archive.broker, numbers(0, 4))
+        archive(2)
+        assert values_of(query) == numbers(2, 4)
+        fill(archive.broker, numbers(4, 10))
+
+        archive(8)
+
+        assert values_of(query) == numbers(2, 10)
+
+
+@pytest.mark.parametrize("kind", [StreamQuery, QueryBeforeSpark42])
+def test_topic_that_joins_a_tolerant_stream_begins_after_its_archive(broker, archive, kind):
+    broker.produce("plans", b"plan")
+    query = kind(["value"], bootstrap=broker.bootstrap_servers, failOnDataLoss=False)
+    values_of(query)
+    fill(broker, numbers(0, 4))
+
+    archive(2)
+
+    assert values_of(query) == [b"plan", *numbers(2, 4)]
+
+
 def test_running_stream_numbers_its_rows_across_a_part_that_follows_its_plan(broker, archive):
     fill(broker, numbers(0, 10))
     query = StreamQuery(["row_seq", "value"], bootstrap=broker.bootstrap_servers, maxRowsPerTrigger=3)

@@ -36,6 +36,9 @@ class StreamSource(Source, Protocol):
     def require_choice(self, names: Collection[TopicPartition], options: ReadOptions, /) -> None:
         """See `WithArchives`."""
 
+    def without_position(self, extents: Mapping[TopicPartition, Extent], /) -> Mapping[TopicPartition, Extent]:
+        """See `WithArchives`."""
+
     def require_same_log(self, name: TopicPartition, position: ReadPosition, /) -> None:
         """See `WithArchives`."""
 

@@ -89,7 +89,9 @@ class WithArchives(_Log):
 
     @property
     def _may_read_archives(self) -> bool:
-        return self._includes_archives or (self._read.archives is None and self._read.fail_on_data_loss)
+        """An archive does not wait for streams, so one that tolerates losses must not skip archived records either."""
+        is_unstated = self._read.archives is None
+        return self._includes_archives or (is_unstated and (self._resumes or self._read.fail_on_data_loss))
 
     def extents(self) -> Mapping[TopicPartition, Extent]:
         return self._widened(super().extents())
@@ -213,7 +215,7 @@ class WithArchives(_Log):
         """Raise `ArchivedRecordsError` if a new read would omit archived records, and has not said that it may."""
         if (
             self._includes_archives
-            or not self._may_read_archives
+            or not self._read.fail_on_data_loss
             or options.starting_version not in {None, 0, "earliest"}
         ):
             return
@@ -241,6 +243,15 @@ class WithArchives(_Log):
                         hint="To read the archives too, pass archives=True (--archives). To read only the topic, pass "
                         "archives=False (--no-archives).",
                     )
+
+    def without_position(self, extents: Mapping[TopicPartition, Extent]) -> Mapping[TopicPartition, Extent]:
+        """Return the extents in which a stream begins. One that `require_choice` exempts begins after the archives."""
+        if self._includes_archives or self._read.fail_on_data_loss:
+            return extents
+        return {
+            name: replace(each, start_offset=min(self.log_start(name), each.end_offset))
+            for name, each in extents.items()
+        }
 
     def require_same_log(self, name: TopicPartition, position: ReadPosition) -> None:
         """Raise `LogChangedError` if the archives have other records before a stored position than its reader saw.
