@@ -9,6 +9,7 @@ rows again, so a lent connection checks before every statement that its transact
 import sqlite3
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
+from functools import cached_property
 from typing import Any, Final, Self, cast
 
 from exactlog.sql.errors import RejectedError
@@ -70,19 +71,24 @@ class _Connection(sqlite3.Connection):
         return super().cursor(factory)
 
     def execute(self, *args: Any) -> sqlite3.Cursor:  # noqa: ANN401  the driver's arguments
-        return super().cursor(_Cursor).execute(*args)
+        self.check_not_ended()  # here, because the cursor's own method would slow down each statement
+        return sqlite3.Cursor.execute(super().cursor(_Cursor), *args)
 
     def executemany(self, *args: Any) -> sqlite3.Cursor:  # noqa: ANN401  the driver's arguments
         return super().cursor(_Cursor).executemany(*args)
 
     def execute_all(self, statements: Sequence[str]) -> None:
-        """Check only once, because this runs for each record.
+        """Check only once, and reuse a cursor, because this runs for each record.
 
         It is a method because a tracer replaces the connection with a proxy, which `sqlite3`'s own functions reject.
         """
         self.check_not_ended()
         for statement in statements:
-            sqlite3.Connection.execute(self, statement)
+            self._own_cursor.execute(statement)
+
+    @cached_property
+    def _own_cursor(self) -> sqlite3.Cursor:
+        return sqlite3.Cursor(self)
 
     def executescript(self, script: str, /) -> sqlite3.Cursor:
         """Run a script inside the open transaction. The standard method would commit that transaction first."""

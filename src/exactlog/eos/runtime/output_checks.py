@@ -6,10 +6,11 @@ only a record that is far below the limit, and never rejects one. The broker dec
 """
 
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 from functools import partial
 from operator import index
 from time import monotonic
-from typing import Any, Final, NamedTuple, cast
+from typing import Any, Final, cast
 
 from confluent_kafka import KafkaException
 
@@ -39,7 +40,8 @@ _CODECS: Final = {
 _UNKNOWN_SIZE: Final = "its compressed size may be too large"
 
 
-class _TopicLimits(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class _TopicLimits:
     partition_count: int
     batch_bytes_max: int
     needs_key: bool
@@ -89,8 +91,9 @@ class OutputValidator:
             topic = output[0]
             try:
                 rules = self._rules.get(topic)
-                problem = None if rules is None else self._problem(output, rules)
-                if problem not in {"", _UNKNOWN_SIZE} and not self._are_current(rules):
+                if (problem := None if rules is None else self._problem(output, rules)) == "":
+                    continue
+                if problem != _UNKNOWN_SIZE and not self._are_current(rules):
                     rules = self._rules[topic] = self._look_up(topic)
                     problem = self._problem(output, rules)
             except (TypeError, ValueError) as error:
