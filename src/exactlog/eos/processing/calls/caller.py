@@ -19,13 +19,13 @@ from exactlog.core.group.share.dead_letter_format import is_redriven_for_another
 from exactlog.core.model.awaitables import DONE
 from exactlog.core.model.errors import ConfigError
 from exactlog.core.model.metrics import Histogram
-from exactlog.eos.processing.batch import BATCH_BYTES_MAX, Handled, ProcessorTransaction, SkippedOutput
+from exactlog.eos.processing.batch import BATCH_BYTES_MAX, Handled, ProcessorTransaction, RunOutput, SkippedOutput
 from exactlog.eos.processing.calls.crash_point import crash_if_requested
 from exactlog.eos.processing.calls.event_loops import RunCoroutine
 from exactlog.eos.processing.calls.foreign_retries import foreign_retry_error, is_foreign
 from exactlog.eos.processing.calls.handler_tasks import complete
 from exactlog.eos.processing.job import ProcessorJob
-from exactlog.eos.processing.records import Record, contents_of, count_records, headers_of, restore
+from exactlog.eos.processing.records import Record, RecordList, contents_of, count_records, headers_of, restore
 from exactlog.eos.runtime.output import Output
 from exactlog.sql.outside_reads import is_interruption
 
@@ -45,6 +45,28 @@ class CallResults(NamedTuple):
     @property
     def record_count(self) -> int:
         return count_records([record for record, _ in self.handled])
+
+
+class _Notes(NamedTuple):
+    """The results of successful calls so far. `bounds` is that of `RunOutput`, and `skipped` has records' indexes."""
+
+    outputs: list[Output]
+    bounds: list[int]
+    skipped: list[int]
+    durations_s: list[float]
+
+    def handled(self, records: Sequence[Record]) -> list[Handled]:
+        """Return runs. A record that was skipped stands alone, because the metrics leave it out."""
+        handled: list[Handled] = []
+        outputs, count, start = RunOutput(self.outputs, self.bounds), len(self.bounds) - 1, 0
+        for stop in (*self.skipped, count):
+            if start < stop:
+                record = RecordList(records[start:stop]) if stop - start > 1 else records[start]
+                handled.append((record, outputs.part(start, stop)))
+            if stop < count:
+                handled.append((records[stop], SkippedOutput()))
+            start = stop + 1
+        return handled
 
 
 class HandlerCaller:
@@ -75,15 +97,15 @@ class HandlerCaller:
         after_each: Callable[[list[Output]], None] | None = None,
     ) -> CallResults:
         """Handle at least one record, and more until one fails, the time is up or the output is large."""
-        durations_s: list[float] = []
+        notes = _Notes([], [0], [], [])
         try:
-            outcome = self._handle(records, seconds, db, after_each, durations_s)
+            error = self._handle(records, seconds, db, after_each, notes)
         finally:
             self._job.running_calls.pop(id(records), None)
-        self._observe(self._job.metrics.returned, durations_s)
-        if outcome.handled:
+        self._observe(self._job.metrics.returned, notes.durations_s)
+        if handled := notes.handled(records):
             crash_if_requested()
-        return outcome
+        return CallResults(handled, error)
 
     async def handle_async(self, record: Record) -> CallResults:
         """Handle one record in the current task. The handler must be async."""
@@ -146,9 +168,11 @@ class HandlerCaller:
         seconds: float,
         db: object,
         after_each: Callable[[list[Output]], None] | None,
-        durations_s: list[float],
-    ) -> CallResults:
-        job = self._job
+        notes: _Notes,
+    ) -> BaseException | None:
+        """Return the error of the record after the noted ones, if it has failed."""
+        job, handler, late_sends = self._job, self._handler, self.late_sends
+        sent, bounds, skipped, durations_s = notes
         tracer, needs_commit = self._tracer, self._needs_commit
         running_calls, letters = job.running_calls, job.passes.earlier_letters
         has_timeouts = bool(job.options.delays.topics_ms)
@@ -156,26 +180,26 @@ class HandlerCaller:
         thread_id = threading.get_ident()
         now = monotonic()
         deadline = now + seconds
-        handled: list[Handled] = []
         size_bytes = 0
         transaction: ProcessorTransaction | None
         for record in records:
             shown = self._to_show(record, headers) if (headers := headers_of(record)) else record
             if shown is None or (letters and job.passes.has_earlier_letter(record)):
-                handled.append((record, SkippedOutput()))
+                skipped.append(len(bounds) - 1)
+                bounds.append(len(sent))
                 continue
             if headers and is_foreign(job.options, shown):
-                return CallResults(handled, foreign_retry_error(job.options, shown))
+                return foreign_retry_error(job.options, shown)
             transaction = ProcessorTransaction(db, shown)
             outputs = transaction._outputs
             running_calls[call_id] = (record, now, thread_id)
             span = None if tracer is None else tracer.begin(record, headers)
             key, value, own_headers = record.key(), record.value(), headers and [*headers]
             try:
-                result = self._handler(shown, transaction)
+                result = handler(shown, transaction)
                 if result is None or result is DONE or not inspect.isawaitable(result):
                     size_bytes += transaction._size_bytes
-                    transaction._late_sends = self.late_sends
+                    transaction._late_sends = late_sends
                 else:
                     running_calls[call_id] = (record, now, result)
                     reference = weakref.ref(transaction)
@@ -198,20 +222,21 @@ class HandlerCaller:
                 if transaction is not None:
                     transaction._late_sends = []  # nothing is lost, because this call's output is discarded
                 self._note_failure(error, now, span)
-                return CallResults(handled, error)
+                return error
             finally:
                 if record.value() is not value or record.key() is not key or record.headers() != own_headers:
                     restore([(record, key, value, own_headers)])
                 if span is not None:
                     span.end()
-            handled.append((record, outputs))
+            sent += outputs
+            bounds.append(len(sent))
             began, now = now, monotonic()
             durations_s.append(now - began)
             if size_bytes >= BATCH_BYTES_MAX or job.is_stopping or now >= deadline:
                 break
             if needs_commit is not None and record is not records[-1] and needs_commit():
                 break
-        return CallResults(handled)
+        return None
 
     @contextmanager
     def _closing(self, result: object, reference: Callable[[], ProcessorTransaction | None]) -> Iterator[None]:

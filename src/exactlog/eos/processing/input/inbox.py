@@ -1,16 +1,14 @@
 """Feeds a handler that has one call at a time. A record that waits for a retry holds its whole partition."""
 
 from collections.abc import Sequence
-from itertools import groupby
-from operator import itemgetter
 from time import monotonic
 from typing import Protocol
 
-from exactlog.eos.processing.batch import BATCH_BYTES_MAX, Handled
+from exactlog.eos.processing.batch import BATCH_BYTES_MAX, Handled, RunOutput
 from exactlog.eos.processing.group.clients import POLL_S
 from exactlog.eos.processing.input.assignment import Assignment
 from exactlog.eos.processing.input.partition import PendingRecord
-from exactlog.eos.processing.records import Record, RecordList
+from exactlog.eos.processing.records import Record, partition_of, records_of
 
 
 class Inbox(Protocol):
@@ -79,32 +77,23 @@ def records_in(entries: Sequence[PendingRecord], count: int) -> list[Record]:
     return records[:count]
 
 
-def finish_first(assignment: Assignment, handled: list[Handled], *, takes_lists: bool = False) -> int:
-    """Give the first records of their partitions the output of their calls, and return their number.
-
-    The calls for a run keep one entry. A record that was skipped gets its own, because the metrics leave it out.
-    """
+def finish_first(assignment: Assignment, handled: list[Handled]) -> int:
+    """Give the first records of their partitions the output of their calls, and return their number."""
     partitions = assignment.partitions
-    start = total = 0
-    for kind, group in groupby(map(type, map(itemgetter(1), handled))):
-        stop = start + len(list(group))
-        keeps_runs = kind is list and not takes_lists
-        while start < stop:
-            record, outputs = handled[start]
-            partition = partitions[record.topic(), record.partition()]
-            pending = partition.unhandled[0]
-            if pending.rest and keeps_runs and stop - start > 1:
-                count = min(1 + len(pending.rest), stop - start)
-                calls = partition.first(count).calls = handled[start : start + count]
-                outputs = [output for _, sent in calls for output in sent]
-                start += count
-            else:
-                count = len(record.records) if type(record) is RecordList else 1
-                if pending.rest or count > 1:
-                    partition.first(count)
-                start += 1
-            total += count
-            assignment.finish(pending, outputs)
+    total = 0
+    for record, outputs in handled:
+        records = records_of(record)
+        total += len(records)
+        if type(outputs) is not RunOutput:
+            assignment.finish(partitions[partition_of(record)].first(len(records)), outputs)
+            continue
+        start = 0
+        while start < len(records):  # each entry that the records came from gets its part
+            partition = partitions[records[start].topic(), records[start].partition()]
+            pending, count = partition.unhandled[0], 1
+            if pending.rest:
+                partition.first(count := min(1 + len(pending.rest), len(records) - start))
+            assignment.finish(pending, outputs.part(start, start := start + count))
     return total
 
 

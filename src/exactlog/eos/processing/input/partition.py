@@ -21,7 +21,7 @@ from msgspec import Struct
 
 from exactlog.core.log.positions import PartitionHistory, ReadPosition
 from exactlog.eos.consumer_state import PartitionKey
-from exactlog.eos.processing.batch import Handled
+from exactlog.eos.processing.batch import RunOutput, calls_in
 from exactlog.eos.processing.input.call_order import CallOrder
 from exactlog.eos.processing.records import Record, RecordList
 from exactlog.eos.runtime.output import Output
@@ -39,7 +39,6 @@ class PendingRecord(Struct, eq=False):
         time_ms: in a merge, the time at which it is placed.
         bytes_before: in a merge, the partition's `polled_bytes` before this record.
         rest: of an unhandled run, the records after `record`.
-        calls: of a handled run, each record with its own output.
     """
 
     record: Record
@@ -50,7 +49,6 @@ class PendingRecord(Struct, eq=False):
     time_ms: int = 0
     bytes_before: int = 0
     rest: list[Record] | None = None
-    calls: list[Handled] | None = None
 
 
 @dataclass
@@ -62,7 +60,7 @@ class Retry:
     due: float = 0.0
 
 
-@dataclass(eq=False)
+@dataclass(eq=False, slots=True)
 class PartitionState:
     """Everything that a worker keeps about a partition for the duration of one assignment.
 
@@ -152,10 +150,12 @@ class PartitionState:
     def split_handled_runs(self) -> None:
         """Give each call its own entry, so that a transaction can end after any of them."""
         for _ in range(len(self.handled)):
-            if (pending := self.handled.popleft()).calls is None:
-                self.handled.append(pending)
+            pending = self.handled.popleft()
+            if type(pending.outputs) is RunOutput:
+                calls = calls_in([(pending.record, pending.outputs)])
+                self.handled += [PendingRecord(record, self, pending.rank, sent) for record, sent in calls]
             else:
-                self.handled += [PendingRecord(record, self, pending.rank, sent) for record, sent in pending.calls]
+                self.handled.append(pending)
 
     def retry_of(self, pending: PendingRecord) -> Retry:
         return self.retries.setdefault(pending, Retry())

@@ -26,7 +26,7 @@ from time import monotonic
 from typing import Any, Final, cast
 
 from exactlog.concurrency.held_tasks import start_task
-from exactlog.eos.processing.batch import BATCH_BYTES_MAX, Handled
+from exactlog.eos.processing.batch import BATCH_BYTES_MAX, Handled, SkippedOutput, calls_in
 from exactlog.eos.processing.calls.caller import CallResults, HandlerCaller
 from exactlog.eos.processing.calls.event_loops import RunCoroutine
 from exactlog.eos.processing.calls.failures import LETTER_HINT, is_outage, record_failed
@@ -98,7 +98,7 @@ class SqlHandlerCaller:
         self.clients: ClientPair | None = None  # the run's current ones
         self._attempted = CallResults([])
         self._lent: object = None  # the connection of the last calls
-        self._released: list[Output] | None = None  # identifies the last record whose savepoint may be released
+        self._releases = 0  # the calls of the open transaction whose savepoint may be released
 
     def handle(self, records: Sequence[Record], seconds: float) -> CallResults:
         """Handle records as `HandlerCaller.handle` does, and commit their rows. Raises `DatabaseOutageError`."""
@@ -186,7 +186,7 @@ class SqlHandlerCaller:
         with self.progress.transaction(set(map(partition_of, records))) as changes:
             with self._database.lent() as connection:
                 self._database.execute(_SAVEPOINT)
-                self._released = None
+                self._releases = 0
                 self._reads.begin()
                 self._tables.begin()
                 self._lent = connection
@@ -229,7 +229,7 @@ class SqlHandlerCaller:
         if lost := self._database.take_lost_write(has_failed=False):
             raise RuntimeError(lost)
         self._checks.check(outputs)
-        self._released = outputs
+        self._releases += 1
         self._database.execute_all(_NEXT_SAVEPOINT)
 
     def _undo_stale_call(self, outcome: CallResults) -> CallResults:
@@ -247,11 +247,11 @@ class SqlHandlerCaller:
 
     def _can_keep(self, outcome: CallResults) -> bool:
         """Return whether some records precede a failed one, and the current savepoint separates their rows from its."""
-        if outcome.failed_count > 1 and self._released is None:  # a full rollback would reconnect for each half
+        if outcome.failed_count > 1 and not self._releases:  # a full rollback would reconnect for each half
             return True
         if isinstance(outcome.error, self._database.error):  # a statement that failed has created no savepoint
             return bool(outcome.handled)
-        return any(outputs is self._released for _, outputs in outcome.handled)
+        return 0 < self._releases == sum(type(each) is not SkippedOutput for _, each in calls_in(outcome.handled))
 
     def _roll_back(self, outcome: CallResults) -> None:
         """Remove a failed call's rows. Raise `RejectedError` to roll back the whole transaction instead."""

@@ -28,7 +28,7 @@ from typing import Any, Final, cast
 from exactlog.core.journal.errors import Retriable
 from exactlog.core.log.positions import ReadPosition
 from exactlog.eos.consumer_state import PartitionKey
-from exactlog.eos.processing.batch import Handled, last_records
+from exactlog.eos.processing.batch import Handled, calls_in, last_records
 from exactlog.eos.processing.group.clients import POLL_S
 from exactlog.eos.processing.job import ProcessorJob
 from exactlog.eos.processing.processor_format import (
@@ -225,6 +225,7 @@ class SqlProgress:
 
     def after(self, handled: Sequence[Handled]) -> dict[PartitionKey, Progress]:
         """Return the progress that includes some further records."""
+        handled = calls_in(handled)
         changes = {}
         for partition, record in last_records(handled).items():
             old = self._progress[partition]
