@@ -3,10 +3,16 @@
 import json
 import random
 from dataclasses import dataclass
+from types import SimpleNamespace
 
 import pytest
+from confluent_kafka import Message
 
 from exactlog.eos.processing.input.assignment import Assignment
+from exactlog.eos.processing.input.inbox import records_in
+from exactlog.eos.processing.records import records_of
+from exactlog.eos.runtime.interruptions import RestartNeededError
+from exactlog.eos.runtime.status import WaitReasons
 from exactlog.testing import Broker
 from tests.conformance.eos import processors
 from tests.conformance.eos.client_adapters import Judge
@@ -38,7 +44,7 @@ def run_lengths(monkeypatch):
     """The number of calls in each entry that was handled."""
 
     def note(assignment, pending, outputs):
-        lengths.append(len(pending.calls or [None]))
+        lengths.append(len(records_of(pending.record)))
         finish(assignment, pending, outputs)
 
     lengths, finish = [], Assignment.finish
@@ -102,6 +108,34 @@ def test_no_transaction_takes_more_records_of_a_run_than_its_limit(broker):
 
     assert counts(worker, "commit_seconds_count")["committed"] >= COUNT / 7
     assert_in_the_order_of_each_partition(numbers_in(broker, "invoices"), invoices_of(range(COUNT)))
+
+
+def rebalanced_inside_a_chunk(change):
+    """Poll orders-0 with a consumer that calls `change` after it has taken offset 1, and that still returns it."""
+
+    def consume(_count, _timeout_s):
+        change(assignment)
+        return [Message("orders", 0, 1)]
+
+    consumer = SimpleNamespace(poll=lambda _: Message("orders", 0, 0), consume=consume)
+    assignment = Assignment(consumer, WaitReasons("billing"), pytest.fail)
+    assignment.begin(("orders", 0), 0)
+    list(assignment.poll(0, 2, run_bytes_max=10_000))
+    return [each.offset() for each in records_in(assignment.ready(), 10)]
+
+
+def revoke(assignment):
+    assignment.end(assignment.partitions["orders", 0])
+
+
+def test_chunk_from_an_earlier_assignment_of_its_partition_restarts_the_clients():
+    with pytest.raises(RestartNeededError):
+        rebalanced_inside_a_chunk(lambda assignment: (revoke(assignment), assignment.begin(("orders", 0), 0)))
+
+
+def test_chunk_is_dropped_with_its_partition_and_kept_if_another_is_added():
+    assert rebalanced_inside_a_chunk(revoke) == []
+    assert rebalanced_inside_a_chunk(lambda assignment: assignment.begin(("orders", 1), 0)) == [0, 1]
 
 
 @pytest.mark.slow

@@ -8,7 +8,7 @@ A partition whose start is unknown is assigned at its end. A commit after one of
 ones, so `poll` discards them. The partition gets its records from a later assignment, which knows the start.
 """
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain, count
 from operator import attrgetter
 from time import monotonic
@@ -21,6 +21,7 @@ from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.processing.batch import Handled, memory_bytes
 from exactlog.eos.processing.input.partition import PartitionState, PendingRecord
 from exactlog.eos.processing.records import Record, count_records, records_of
+from exactlog.eos.runtime.interruptions import RestartNeededError
 from exactlog.eos.runtime.output import Output
 from exactlog.eos.runtime.status import WaitReasons
 
@@ -31,6 +32,7 @@ _RANK: Final = attrgetter("rank")
 WAITING_BYTES_TOTAL: Final = 8 * 2**20
 WAITING_BYTES_MIN: Final = 2**19
 _ADMITTED_RECORDS_MAX: Final = 1_000
+_CHUNK_BYTES: Final = 2**18
 
 
 class Assignment:
@@ -75,30 +77,21 @@ class Assignment:
 
     # --- receiving ----------------------------------------------------------------------------------------------------
 
-    def poll(self, timeout_s: float, messages_max: int, *, run_bytes_max: int = 0) -> Iterator[PendingRecord]:  # noqa: C901
+    def poll(self, timeout_s: float, messages_max: int, *, run_bytes_max: int = 0) -> Iterator[PendingRecord]:
         """Add the records that have arrived to their partitions, and yield those that have no delay.
 
         With `run_bytes_max`, a partition's consecutive records join the run of their first one, which alone is yielded.
-        The polls then end once the values have that size.
-
-        Each poll takes one message, because `consume` can return records from both sides of a rebalance.
+        The polls then end once the values have that size. The caller must not stop earlier, or it would lose a chunk.
 
         An incremental rebalance pauses the kept partitions from another thread, and resumes each after its last polled
         record. librdkafka then fetches a record again if a poll had taken it but not yet counted it. The processor asks
         for a record again only through a new assignment, which has a new state, so it skips every other repetition.
         """
-        poll = self._consumer.poll
         partitions = self.partitions
         ranks = self._ranks
         running: PartitionState | None = None  # a rebalance replaces the state, and so ends its run
         rest: list[Record] = []
-        size_bytes = 0
-        self.is_caught_up = False
-        for _ in range(messages_max):
-            if (record := poll(timeout_s)) is None:
-                self.is_caught_up = True
-                return
-            timeout_s = 0
+        for record in chain.from_iterable(self._chunks(timeout_s, messages_max, run_bytes_max)):
             if record.error() is not None:
                 self._on_event(record)
             elif (partition := partitions.get((record.topic(), record.partition()))) is not None:
@@ -112,7 +105,6 @@ class Assignment:
                     rest.append(record)
                 elif partition.delay_ms is not None:
                     self._keep_waiting(partition, record)
-                    continue
                 else:
                     pending = PendingRecord(record, partition, next(ranks))
                     if run_bytes_max:
@@ -122,8 +114,44 @@ class Assignment:
                     if partition.is_held:
                         self.pause(partition)  # not earlier, because a pause discards the records fetched ahead
                     yield pending
-                if run_bytes_max and (size_bytes := size_bytes + len(record)) >= run_bytes_max:
+
+    def _chunks(self, timeout_s: float, messages_max: int, bytes_max: int) -> Iterator[Sequence[Any]]:
+        """Yield single messages. With `bytes_max`, a record is followed by as many as would fit at its size."""
+        poll = self._consumer.poll
+        size_bytes = 0
+        self.is_caught_up = False
+        while messages_max > 0:
+            if (first := poll(timeout_s)) is None:
+                self.is_caught_up = True
+                return
+            timeout_s = 0
+            messages_max -= 1
+            yield (first,)
+            if bytes_max and first.error() is None:
+                size_bytes += len(first)
+                rooms = [self._waiting_bytes_max() - each.waiting_bytes for each in self.delayed if not each.is_paused]
+                room_bytes = min(_CHUNK_BYTES, bytes_max - size_bytes, *rooms)
+                chunk = self._consume(min(messages_max, room_bytes // memory_bytes(first)))
+                messages_max -= len(chunk)
+                size_bytes += sum(map(len, chunk))
+                yield chunk
+                if size_bytes >= bytes_max:
                     return
+
+    def _consume(self, count: int) -> Sequence[Any]:
+        """Take up to `count` messages in one call, which is faster than a poll for each.
+
+        The call can serve a rebalance between two messages. librdkafka then discards the earlier ones, because it
+        pauses every partition first. If one were left, it would pass for the first record of a partition that has
+        returned, and the records before it would be skipped. So that rare case does not rely on librdkafka.
+        """
+        if count <= 0:
+            return ()
+        before = self.partitions.copy()
+        chunk: list[Any] = self._consumer.consume(count, 0)
+        if chunk and any(before.get(each.key, each) is not each for each in self):
+            raise RestartNeededError("a partition was revoked and assigned again within one poll")
+        return chunk
 
     def admit(self, partition: PartitionState, is_released: Callable[[Record], bool]) -> list[PendingRecord]:
         """Make a delayed partition's first records ready if they are released, and return them."""
