@@ -67,10 +67,10 @@ def assert_in_the_order_of_each_partition(billed, expected):
     assert sorted(billed, key=by_partition) == sorted(expected, key=by_partition)
 
 
-def bill(order: Order, transaction):
+def bill(order: Order, transaction, *, topic="invoices"):
     """Send no invoice, one or two, so that a wrong division of a run's output shows."""
     for _ in range(order.number // PARTITIONS % 3):
-        transaction.send("invoices", order)
+        transaction.send(topic, order)
 
 
 def invoices_of(numbers):
