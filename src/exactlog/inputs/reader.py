@@ -97,7 +97,7 @@ class InputReader:
         if self._options.format == "lines":
             return self._lines.feed(text.encode(), is_last=is_last)
         if self._options.format != "csv":
-            return self._json.feed_compact(text, is_last=is_last)
+            return self._json.feed(text, is_last=is_last)
         return [(line, msgspec.json.encode(row)) for line, row in self._csv.feed(text, is_last=is_last)]
 
 

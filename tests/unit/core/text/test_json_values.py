@@ -23,15 +23,15 @@ def test_large_unfinished_element_is_not_built_and_is_returned_when_it_ends():
         tracemalloc.stop()
 
     assert peak_bytes < 16 * len(chunk)
-    assert splitter.feed("1], 2,\n") == [(1, f"[{chunk}{chunk}\n1]"), (2, "2")]
+    assert splitter.feed("1], 2,\n") == [(1, f"[{chunk}{chunk}1]".encode()), (2, b"2")]
 
 
 def split(text, arrays, size):
     """Return the items of a text that arrives in chunks, or the line that its error names."""
     splitter, chunks = JsonSplitter(arrays), [text[start : start + size] for start in range(0, len(text), size)]
     try:
-        items = [item for chunk in chunks for item in splitter.feed_compact(chunk)]
-        return items + splitter.feed_compact("", is_last=True)
+        items = [item for chunk in chunks for item in splitter.feed(chunk)]
+        return items + splitter.feed("", is_last=True)
     except InputError as error:
         return str(error).partition(" is not valid JSON")[0]
 
