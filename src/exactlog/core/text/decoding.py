@@ -88,11 +88,9 @@ class TextDecoder:
         return self._normalize(text)
 
     def _normalize(self, text: str) -> str:
-        if not text:
-            return text
-        previous, self._last = self._last, text[-1]
         # The previous character is prepended and removed again, so that a pair split across chunks is recognized.
-        text = (previous + text).replace("\r\n", "\n").replace("\r", "\n").replace("\n\ufeff", "\n")[1:]
+        text, self._last = self._last + text, text[-1:] or self._last
+        text = text.replace("\r\n", "\n").replace("\r", "\n").replace("\n\ufeff", "\n")[1:]
         self._line += text.count("\n")
         return text
 
@@ -113,21 +111,18 @@ class LineSplitter:
     r"""Splits chunks of bytes at `\n`."""
 
     def __init__(self) -> None:
-        self._parts: list[bytes] = []
-        self._length = 0
+        self._unfinished = bytearray()
         self._line = 1
 
     def feed(self, chunk: bytes, *, is_last: bool = False) -> list[tuple[int, bytes]]:
         """Return the completed lines with their numbers. Raises `InputError` if a line is too long."""
         *lines, rest = chunk.split(b"\n")
         if lines:
-            lines[0] = b"".join([*self._parts, lines[0]])
-            self._parts, self._length = [], 0
-        self._parts.append(rest)
-        self._length += len(rest)
-        check_length(self._length, line=self._line + len(lines))
-        if is_last and self._length:
-            lines.append(b"".join(self._parts))
+            lines[0], self._unfinished = bytes(self._unfinished + lines[0]), bytearray()
+        self._unfinished += rest
+        check_length(len(self._unfinished), line=self._line + len(lines))
+        if is_last and self._unfinished:
+            lines.append(bytes(self._unfinished))
         self._line += len(lines)
         return list(enumerate(lines, self._line - len(lines)))
 

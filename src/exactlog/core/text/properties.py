@@ -1,12 +1,13 @@
 """Parses a Java properties file, such as Kafka's `server.properties`, as `java.util.Properties` does."""
 
 import re
-from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from exactlog.core.text.decoding import InputError, decode_text
 
-_BLANKS: Final = " \t\f"
+_LOGICAL_LINE: Final = re.compile(r"^[ \t\f]*+(?![#!])((?:\\.|[^\\\n])++)", re.MULTILINE | re.DOTALL)
+"""A line that is not a comment. If it ends in an odd number of backslashes, it continues on the next."""
+_CONTINUATION: Final = re.compile(r"(\\\\)|\\\n[ \t\f]*")
 _ENTRY: Final = re.compile(r"((?:\\.|[^\\=: \t\f])*)[ \t\f]*[=:]?[ \t\f]*(.*)")
 _ESCAPE: Final = re.compile(r"\\(u[0-9a-fA-F]{4}|.)")
 _CONTROLS: Final = {"t": "\t", "n": "\n", "r": "\r", "f": "\f"}
@@ -25,28 +26,12 @@ def parse_properties(content: bytes) -> dict[str, Property]:
     Raises:
         InputError: the content is not Unicode text, or an escape is malformed.
     """
-    properties = {}
-    for number, line in _logical_lines(decode_text(content)):
-        entry = _ENTRY.fullmatch(line)
+    properties, text = {}, decode_text(content) + "\n"
+    for line in _LOGICAL_LINE.finditer(text):
+        number, entry = text.count("\n", 0, line.start()) + 1, _ENTRY.fullmatch(_CONTINUATION.sub(r"\1", line[1]))
         assert entry is not None
         properties[_unescape(entry[1], number)] = Property(_unescape(entry[2], number), number)
     return properties
-
-
-def _logical_lines(text: str) -> Iterator[tuple[int, str]]:
-    """Yield the entries. A line that ends in an odd number of backslashes continues on the next."""
-    first, parts = 0, list[str]()
-    for number, raw in enumerate([*text.split("\n"), ""], start=1):
-        line = raw.lstrip(_BLANKS)
-        if not parts:
-            if not line or line[0] in "#!":
-                continue
-            first = number
-        if (len(line) - len(line.rstrip("\\"))) % 2:
-            parts.append(line[:-1])
-        else:
-            yield first, "".join([*parts, line])
-            parts = []
 
 
 def _unescape(text: str, line: int) -> str:

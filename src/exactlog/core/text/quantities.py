@@ -66,9 +66,7 @@ def time_in_ms(text: str, reject: Callable[[str], Exception], *, now_ms: int) ->
         instant = datetime.fromisoformat(text)
     except ValueError:
         raise reject("is not a time in ISO 8601 or in milliseconds since 1970") from None
-    if instant.tzinfo is None:
-        instant = instant.replace(tzinfo=UTC)
-    return TimestampMs(max(0, (instant - _EPOCH) // timedelta(milliseconds=1)))
+    return TimestampMs(max(0, (instant.replace(tzinfo=instant.tzinfo or UTC) - _EPOCH) // timedelta(milliseconds=1)))
 
 
 def zoneless_time(text: str) -> datetime | None:
