@@ -5,7 +5,6 @@ evidence is in the *figure columns*, which hold only numbers and dates: a row ha
 """
 
 import re
-import shlex
 from collections.abc import Collection, Iterable, Sequence
 from functools import partial
 from typing import Final
@@ -15,6 +14,7 @@ FIGURE: Final = re.compile(r" *[-+(]?[$€£]?\.?[0-9][-+0-9.,:/' TZeE]*[%)$€�
 MISSING: Final = re.compile(r"\s*(|[-.?*]+|#?n/?a|nan|null|none|\\n|-?inf)\s*", re.IGNORECASE)
 TOTAL: Final = "a total"
 NOTE: Final = "a note"
+_UNLABELLED: Final = "a total without a known label"
 
 _TOTAL: Final = re.compile(r"\s*((grand |sub)?totals?|(zwischen|gesamt)?summe|gesamt(ergebnis)?):?\s*", re.IGNORECASE)
 _STATISTIC: Final = re.compile(r"\s*(sum|average|avg|mean|median|count|min(imum)?|max(imum)?):?\s*", re.IGNORECASE)
@@ -46,7 +46,7 @@ class FigureColumns:
 
     def __init__(self, columns: Iterable[int], rows: Iterable[Sequence[str]] = ()) -> None:
         self.watched = set(columns)
-        self.has_empty_first = False
+        self.has_empty_first = self.has_rows = False
         self._with_figures: set[int] = set()
         self._with_gaps: set[int] = set()
         for cells in rows:
@@ -54,10 +54,6 @@ class FigureColumns:
 
     def __contains__(self, column: int) -> bool:
         return column in self.watched and column in self._with_figures
-
-    @property
-    def has_rows(self) -> bool:
-        return bool(self._with_figures or self._with_gaps)
 
     def repeats(self, cells: Sequence[str]) -> bool:
         """Return whether a row has a figure in each watched column, as an earlier one had. It needs no `observe`."""
@@ -70,13 +66,12 @@ class FigureColumns:
         self.has_empty_first |= not cells[0].strip()
         for column in tuple(self.watched):
             cell = cells[column] if column < len(cells) else ""
-            if FIGURE.fullmatch(cell):
-                self._with_figures.add(column)
-            else:
-                self.record(column, has_figure=False, has_gap=True, has_text=not MISSING.fullmatch(cell))
+            is_figure = FIGURE.fullmatch(cell) is not None
+            self.record(column, has_figure=is_figure, has_gap=not is_figure, has_text=not is_figure and _is_text(cell))
 
     def record(self, column: int, *, has_figure: bool, has_gap: bool, has_text: bool) -> None:
         """Take the summary of a column in several rows."""
+        self.has_rows = True
         if has_figure:
             self._with_figures.add(column)
         if has_gap:
@@ -121,10 +116,10 @@ def closing_doubt(cells: Sequence[str], figures: FigureColumns) -> str | None:
     if is_blank(cells) or not may_close(cells, figures):
         return None
     if not cells[0].strip():
-        return TOTAL if figures.has_rows else None
+        return _UNLABELLED if figures.has_rows else None
     if 0 not in figures or not _is_text(cells[0]) or (len(cells) == 1 and _CODE.fullmatch(cells[0].strip())):
         return None
-    return NOTE if is_blank(cells[1:]) else TOTAL
+    return NOTE if is_blank(cells[1:]) else _UNLABELLED
 
 
 def may_close(cells: Sequence[str], figures: FigureColumns) -> bool:
@@ -145,7 +140,9 @@ def may_close(cells: Sequence[str], figures: FigureColumns) -> bool:
 
 
 def skip_flag(text: str, separator: str, *, is_like_rows: bool = False) -> str:
-    """Return the flag that leaves out a row, quoted for a shell. Its pattern also fits other figures.
+    """Return the flag that leaves out a row, with a pattern that also fits other figures.
+
+    The pattern is always quoted for a shell, because a full stop after it would otherwise look like a part of it.
 
     Args:
         is_like_rows: whether only its figures may tell the row from the data. The pattern then fits no others.
@@ -154,7 +151,8 @@ def skip_flag(text: str, separator: str, *, is_like_rows: bool = False) -> str:
     cells = re.split(f"({_QUOTED.pattern}|{re.escape(separator)})", text[:_PATTERN_TEXT_MAX])
     pattern = "".join(_escaped(cell) if is_like_rows else _varied(cell, separator) for cell in cells)
     pattern = "".join(each if each.isprintable() else ascii(each)[1:-1] for each in pattern)
-    return "--skip-matching " + shlex.quote(pattern + ("(?s:.*)" if len(text) > _PATTERN_TEXT_MAX else ""))
+    pattern += "(?s:.*)" if len(text) > _PATTERN_TEXT_MAX else ""
+    return "--skip-matching '" + pattern.replace("'", r"'\''") + "'"
 
 
 def _varied(cell: str, separator: str) -> str:

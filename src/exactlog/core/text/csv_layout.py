@@ -6,14 +6,15 @@ a row that does not fit never selects another separator. Where two readings rema
 decides.
 """
 
+import itertools
 import re
 import shlex
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from itertools import islice
 from typing import Final, Literal
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from exactlog.core.text.csv_doubts import FIGURE, MISSING, FigureColumns, is_blank, skip_flag
 from exactlog.core.text.csv_quotes import Quoting, Row, split_rows
@@ -27,7 +28,7 @@ _ONE_COLUMN_ROWS: Final = 3
 _DOUBTFUL_ROWS: Final = 10
 _UNITS_ROWS_MAX: Final = 3
 _SHOWN_HEADER_LENGTH_MAX: Final = 200
-_DECLARATION: Final = re.compile(r'"?sep=(.)"?\n?')  # Excel's way to state the separator
+_DECLARATION: Final = re.compile(r'"?sep=([^"\n])"?\n?')  # Excel's way to state the separator
 _NUMBER: Final = re.compile(r"\s*[-+]?([0-9]+([.,][0-9]+)*|\.[0-9]+)([eE][-+]?[0-9]+)?\s*")
 _RULE: Final = re.compile(r"[-=:\s]*")
 _YEAR: Final = re.compile(r"(19|20)[0-9][0-9]")
@@ -93,6 +94,8 @@ def find_layout(
     lines: list[str], options: CsvOptions, *, is_last: bool, prefers_tabs: bool = False
 ) -> CsvLayout | None:
     """Return the layout, or None if it takes more lines. Raises `InputError` if it is in doubt."""
+    if lines and (declared := _DECLARATION.fullmatch(lines[0])):
+        lines, options = ["\n", *lines[1:]], replace(options, separator=options.separator or declared[1])
     separator, rows = _find_table(lines, options, prefers_tabs=prefers_tabs)
     if not (is_last or (rows and (options.columns or _is_settled(rows)))):
         return None
@@ -106,8 +109,10 @@ def find_layout(
     if options.columns:
         return CsvLayout(separator, first.line, options.columns, has_spaces, options.columns, has_header=False)
     if options.skip_lines is None:
-        _reject_narrower_table(list(_sample(lines[: first.line - 1], separator, 0, options)), rows)
-        _reject_doubtful_header(lines, separator, rows, options)
+        above = _sample(lines[: first.line - 1], separator, 0, options)
+        titles = [row for row in above if not _DECLARATION.fullmatch(row.text)]
+        _reject_narrower_table(titles, rows)
+        _reject_doubtful_header(titles[-1] if titles and titles[-1].next_line == first.line else None, separator, rows)
     if width == 1 and options.separator is None:
         _reject_spaced_table(lines, options)
     names = [cell.strip().strip('"') if has_spaces else cell.strip() for cell in first.cells[:width]]
@@ -118,19 +123,16 @@ def find_layout(
         has_spaces,
         tuple(names),
         units=_find_units(data),
-        width_hint=_row_names_hint(first, data) or _other_header_hint(width, data),
+        width_hint=_width_hint(first, data),
     )
 
 
 def _find_table(lines: list[str], options: CsvOptions, *, prefers_tabs: bool = False) -> tuple[str, list[Row]]:
     """Return the separator, and the sampled rows from the header on."""
-    stated, skipped = options.separator, options.skip_lines or 0
-    if lines and (declared := _DECLARATION.fullmatch(lines[0])) and declared[1] != '"':
-        stated, skipped = stated or declared[1], max(skipped, 1)
     has_titles = options.skip_lines is None and not options.columns
     tables = {}
-    for separator in stated or SEPARATORS:
-        rows = list(islice(_sample(lines, separator, skipped, options), _SAMPLE_ROWS))
+    for separator in options.separator or SEPARATORS:
+        rows = list(itertools.islice(_sample(lines, separator, options.skip_lines or 0, options), _SAMPLE_ROWS))
         tables[separator] = _without_titles(rows) if has_titles else rows
     split = {separator: rows for separator, rows in tables.items() if rows and len(rows[0].cells) > 1}
     if options.columns:
@@ -141,7 +143,7 @@ def _find_table(lines: list[str], options: CsvOptions, *, prefers_tabs: bool = F
     found = {each: split[each] for each, line in starts.items() if line == min(starts.values())} or split
     if prefers_tabs and ("\t" in starts or "\t" in found):
         return "\t", tables["\t"]
-    chosen = _only_separator(found) if found else stated or ","  # Without any, the file has one column.
+    chosen = _only_separator(found) if found else options.separator or ","  # Without any, the file has one column.
     return chosen, tables[chosen]
 
 
@@ -188,7 +190,7 @@ def _sample(lines: list[str], separator: str, skipped: int, options: CsvOptions)
     """Yield the rows that are neither blank nor left out by a pattern."""
     is_below_blank = False
     for row in split_rows(lines[skipped:], skipped + 1, separator, options.quoting):
-        if is_blank(row.cells) and not (len(options.columns) == 1 and row.is_quoted_gap):
+        if row.is_empty(len(options.columns)):
             is_below_blank = True
         elif not options.skips(row.text):
             row.is_below_blank, is_below_blank = is_below_blank, False
@@ -252,7 +254,7 @@ def _reject_narrower_table(titles: list[Row], rows: list[Row]) -> None:
 
     A plain title also has several lines of one cell. Those need more evidence: a column's name, or several figures.
     """
-    header, titles = rows[0], [row for row in titles if not _DECLARATION.fullmatch(row.text)]
+    header = rows[0]
     lines = titles[:1] + [row for row in titles[1:] if not row.text.startswith("#")]  # Only a header can be a comment.
     extents = [row.extent for row in lines if row.extent > 1]
     widths = [len(row.cells) for row in lines if 1 < len(row.cells) < header.extent]
@@ -272,14 +274,10 @@ def _title_hint(header: Row) -> str:
     return f"If the header is in line {header.line}, below a title, pass --skip-lines {header.line - 1}. {_SPLIT_HINT}"
 
 
-def _reject_doubtful_header(lines: list[str], separator: str, rows: list[Row], options: CsvOptions) -> None:
-    """Raise `InputError` if the header may be a row of data, which would be lost, as would the lines above it."""
+def _reject_doubtful_header(title: Row | None, separator: str, rows: list[Row]) -> None:
+    """Raise `InputError` if the header may be a row of data, which would be lost, as would the `title` just above."""
     header, columns, is_proven = rows[0], _columns_of(rows), _has_proven_header(rows)
-    skipped = header.line - 1
-    above = lines[skipped - 1] if skipped else ""
-    above = "" if _DECLARATION.fullmatch(above) or options.skips(above) else above
-    title = next(split_rows([above], skipped, separator, None))
-    is_below_text = not is_blank(title.cells) and len(title.cells) < len(columns) and not above.startswith("#")
+    skipped, title_width = header.line - 1, len(title.cells) if title and not title.text.startswith("#") else 0
     hint = (
         f"If it is the header, pass --skip-lines {skipped}. If the file has no header, pass "
         f"{f'--skip-lines {skipped} and ' if skipped else ''}--columns with {_width(rows)} name(s)."
@@ -287,23 +285,22 @@ def _reject_doubtful_header(lines: list[str], separator: str, rows: list[Row], o
     one_column = ""
     words = header.cells[0].split()
     has_spaced_numbers = len(columns) == 1 < len(words) and all(map(_NUMBER.fullmatch, words))
-    if is_below_text and len(title.cells) == 1:
+    if title_width == 1 < len(columns):
         one_column = f"If the file has one column, pass --separator '{'|' if separator == ';' else ';'}'. "
     elif has_spaced_numbers:
         one_column = "If single spaces separate its cells, pass --separator ' '. Convert aligned columns to CSV first. "
     for name, cells in columns:
         if has_spaced_numbers or _resembles(name, cells) or (name in cells and not is_proven):
-            hint = one_column + (_row_names_hint(title, rows) or hint)
+            hint = one_column + ((title and title_width + 1 == len(columns) and _width_hint(title, rows)) or hint)
             raise InputError(f"line {header.line} looks like data, not a header: it has {name!r}", hint=hint)
-    if is_below_text and not is_proven:
+    if 0 < title_width < len(columns) and not is_proven:
         raise InputError(f"line {header.line} may be the header below a title, or data", hint=one_column + hint)
 
 
 def _reject_skipped_rows(above: list[str], separator: str, rows: list[Row], options: CsvOptions) -> None:
     """Raise `InputError` if `skip_lines` costs a row: one of the skipped lines, or the one that becomes the header."""
     if not rows:
-        stated = CsvOptions(separator=options.separator, quoting=options.quoting, skip_matching=options.skip_matching)
-        separator, wide = _find_table(above, stated)
+        separator, wide = _find_table(above, replace(options, skip_lines=None))
         lost = wide[-1] if _is_table(wide) and not options.columns else None
     else:
         width = len(options.columns) or _width(rows)
@@ -389,50 +386,34 @@ def _form(cell: str) -> str | None:
     return re.sub(r"[0-9]+", "9", cell) if kind is None else kind.lastgroup
 
 
-def _row_names_hint(header: Row, data: Sequence[Row]) -> str | None:
-    """Explain a header that has one name too few for every row.
+def _width_hint(header: Row, data: Sequence[Row]) -> str | None:
+    """Explain a header whose width most rows do not have.
 
-    The reader cannot add the name itself, because an unquoted decimal comma in each row looks the same.
+    The reader cannot add a missing name itself, because an unquoted decimal comma in each row looks the same.
     """
-    if not header.cells or {len(row.cells) for row in data} != {len(header.cells) + 1}:
+    counts, width = Counter(len(row.cells) for row in data), len(header.cells)
+    usual = max(counts, key=counts.__getitem__, default=width)
+    rows = [row for row in data if len(row.cells) == usual]
+    if usual != width and _labels(rows[0], rows[1:]):
+        return _title_hint(rows[0])
+    if len(counts) != 1 or _width(rows) <= width:
         return None
-    if _labels(data[0], data[1:]):  # That row is the real header, below a title.
-        return None
-    names = _column_names(["row", *map(str.strip, header.cells)], taken=())
+    names, skip = _column_names(["row", *map(str.strip, header.cells)], taken=()), f"--skip-lines {rows[0].line - 1}"
     listed = shlex.quote(",".join('"' + name.replace('"', '""') + '"' if "," in name else name for name in names))
-    columns = listed if len(listed) <= _SHOWN_HEADER_LENGTH_MAX else f"with {len(names)} names"
-    return (
-        "If the first column holds row names, which R writes without a column name, pass "
-        f"--skip-lines {data[0].line - 1} --columns {columns}"
-    )
-
-
-def _other_header_hint(width: int, data: Sequence[Row]) -> str | None:
-    """Explain a header whose width most rows do not have."""
-    usual = max(counts := Counter(len(row.cells) for row in data), key=counts.__getitem__, default=width)
-    if usual == width:
-        return None
-    first, *below = (row for row in data if len(row.cells) == usual)
-    if _labels(first, below):
-        return _title_hint(first)
-    if len(counts) == 1 and below and min(row.extent for row in data) > width:
-        count = _width([first, *below])
-        return f"If the header lacks names, pass --skip-lines {first.line - 1} and --columns with {count} names."
-    return None
+    if usual > len(names) or len(listed) > _SHOWN_HEADER_LENGTH_MAX:
+        return f"If the header lacks names, pass {skip} and --columns with {_width(rows)} names."
+    return f"If the first column holds row names, which R writes without a column name, pass {skip} --columns {listed}"
 
 
 def _column_names(names: Sequence[str], *, taken: Sequence[str]) -> tuple[str, ...]:
     """Name the unnamed columns, but not as one of `taken`. Add the first unused of `_2`, `_3`... to each repeat."""
     named = [name or _default_name(index, taken) for index, name in enumerate(names)]
-    used, uses = set(named), Counter[str]()
-    columns = []
-    for name in named:
-        uses[name] += 1
-        column = name
-        while uses[name] > 1 and (column := f"{name}_{uses[name]}") in used:
-            uses[name] += 1
-        columns.append(column)
-    return tuple(columns)
+    used, suffixes = set(named), dict[str, Iterator[int]]()
+    for index, name in enumerate(named):
+        if name in suffixes:
+            named[index] = next(f"{name}_{suffix}" for suffix in suffixes[name] if f"{name}_{suffix}" not in used)
+        suffixes.setdefault(name, itertools.count(2))
+    return tuple(named)
 
 
 def _default_name(index: int, taken: Sequence[str]) -> str:

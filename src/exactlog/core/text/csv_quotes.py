@@ -11,6 +11,7 @@ from typing import Final, Literal, TypeAlias
 
 from msgspec import Struct
 
+from exactlog.core.text.csv_doubts import is_blank
 from exactlog.core.text.decoding import ITEM_LENGTH_MAX, InputError
 
 Quoting: TypeAlias = Literal["double", "backslash", "none"]
@@ -19,7 +20,7 @@ QUOTING_HINT: Final = (
     'If a quoted cell has its quotes as "", pass --quoting double. If it has them as \\", as Spark writes them, pass '
     "--quoting backslash. If quotes are plain text in this file, pass --quoting none."
 )
-_ESCAPE: Final = re.compile(r'\\([\\"])')
+_ESCAPE: Final = re.compile(r'\\(\\)|\\(")')
 # Each pattern starts with its quote and only then looks behind it, because a search for a literal is much faster.
 _NEEDLESS_IN_TSV: Final = re.compile(r'"(?<![^\n\t]")[^"\t\n,;]++"(?![^\n\t])')
 
@@ -38,13 +39,14 @@ class Row(Struct, gc=False):
         """The number of cells up to the last one that is not empty."""
         return next((count for count in range(len(self.cells), 0, -1) if self.cells[count - 1].strip()), 1)
 
-    @property
-    def is_quoted_gap(self) -> bool:
-        """Whether the row is `""`, which is a missing value in a table of one column."""
-        return len(self.cells) == 1 and self.text.startswith('"') and not self.cells[0].strip()
+    def is_empty(self, width: int) -> bool:
+        """Return whether the row is blank. In a table of one column, `""` is not, because it is a missing value."""
+        return is_blank(self.cells) and not (width == len(self.cells) == 1 and self.text.startswith('"'))
 
-    def fits(self, width: int) -> bool:
-        return self.extent <= width <= len(self.cells)
+    def fits(self, width: int, *, pads: bool = False) -> bool:
+        """Pad a short row if that is requested, and return whether the row has this many cells, or more empty ones."""
+        self.cells += [""] * (width - len(self.cells)) * pads
+        return len(self.cells) >= width and is_blank(self.cells[width:])
 
     def has_spaces(self, width: int) -> bool:
         """Return whether a space follows each separator."""
@@ -52,9 +54,9 @@ class Row(Struct, gc=False):
 
 
 def lines_of(text: str) -> list[str]:
-    """Split text after each newline. `str.splitlines` would also split at form feeds and other characters."""
-    *lines, rest = text.split("\n")
-    return [line + "\n" for line in lines] + ([rest] if rest else [])
+    """Split text after each newline. `str.splitlines` is faster, but also splits at form feeds and other characters."""
+    lines = text.splitlines(keepends=True)
+    return lines if len(lines) == text.count("\n", 0, -1) + 1 else re.findall(r".*\n|.+", text)
 
 
 def split_rows(
@@ -71,17 +73,13 @@ def split_rows(
     usual, start = lines, 0
     if quoting == "backslash":  # Python's `escapechar` would also drop the backslash of an unquoted `C:\tmp`.
         quoted = re.compile(rf'"(?<![^\n {re.escape(separator)}]")(?:[^"\\]++|\\.)*+"?', re.DOTALL)
-        usual = lines_of(quoted.sub(lambda cell: _ESCAPE.sub(_doubled, cell[0]), "".join(lines)))
+        usual = lines_of(quoted.sub(lambda cell: _ESCAPE.sub(r"\1\2\2", cell[0]), "".join(lines)))
     style: Final = csv.QUOTE_NONE if quoting == "none" else csv.QUOTE_MINIMAL
     reader = csv.reader(usual, delimiter=separator, quoting=style, skipinitialspace=has_spaces, strict=is_strict)
     for cells in reader:
         end = reader.line_num
         yield Row(first + start, first + end, cells, lines[start] if end == start + 1 else "".join(lines[start:end]))
         start = end
-
-
-def _doubled(escape: re.Match[str]) -> str:
-    return '""' if escape[1] == '"' else escape[1]
 
 
 class QuoteCheck:

@@ -1,7 +1,7 @@
 """Checks whether a row that is labelled as a total adds up the rows above it.
 
-Few files have such a row, so rows are kept as text, and only parsed when one arrives. The notation of the numbers is
-not known here, so each column is added up twice: with a decimal point, and with a decimal comma.
+Few files have such a row in their middle, so rows are kept as text, and only parsed for a check. The notation of the
+numbers is not known here, so each column is added up twice: with a decimal point, and with a decimal comma.
 """
 
 import re
@@ -10,8 +10,10 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from math import sqrt
 from typing import Final
 
+NEW_SECTION: Final = "\r"
+"""Stands for a header or a total among the rows. `TextDecoder` returns no such character."""
 SECTION_LENGTH_MAX: Final = 16 * 1024 * 1024
-"""The most bytes between two totals. No sum reaches across a longer section."""
+"""The most bytes that wait for a check. No sum reaches across more."""
 _STARTS_MAX: Final = 10
 _ROUNDING_SHARE_MAX: Final = 0.05
 """Without this limit, any small count would be within rounding of the sum of a few others."""
@@ -25,34 +27,34 @@ class Totals:
 
     def __init__(self, split: Callable[[str], Iterable[Sequence[str]]]) -> None:
         self._split = split
-        self._unread = bytearray()
+        self._unread = bytearray(NEW_SECTION.encode())
         self._count = 0
         self._sums: _Sums = defaultdict(float)
         self._units: _Sums = {}  # the value of the finest last digit
-        self._starts: list[tuple[int, _Sums]] = [(0, {})]
+        self._starts: list[tuple[int, _Sums]] = []
 
     def add(self, rows: str) -> None:
-        self._unread += rows.encode(errors="replace")
+        self._unread += rows.encode("utf-8", "replace")
+        if len(self._unread) > SECTION_LENGTH_MAX:  # Only the last section stays, unless it is the first.
+            self._starts.clear()
+            del self._unread[: max(self._unread.rfind(NEW_SECTION.encode()), 0) or None]
 
-    def limit_memory(self) -> None:
-        if len(self._unread) > SECTION_LENGTH_MAX or not self._starts:
-            self._starts = []
-            self._unread.clear()
-
-    def end_section(self, total: Sequence[str] = ()) -> bool:
-        """Start a new section below a total or a repeated header. Return whether that total adds up."""
-        for cells in self._split(self._unread.decode()):
-            self._count += 1
-            for key, amount, unit in _amounts(cells):
-                self._sums[key] += amount
-                self._units[key] = min(unit, self._units.get(key, unit))
-        self._unread.clear()
-        starts = [(count, sums) for count, sums in self._starts if count < self._count]
-        self._starts = [*starts[:1], *starts[1:][-_STARTS_MAX:], (self._count, dict(self._sums))]
+    def adds_up(self, total: Sequence[str]) -> bool:
+        """Return whether a total adds up, and start a new section below it."""
+        _, *sections = self._unread.decode().split(NEW_SECTION)
+        self._unread = bytearray(NEW_SECTION.encode())
+        for section in filter(None, sections):
+            self._starts.append((self._count, dict(self._sums)))
+            del self._starts[1:-_STARTS_MAX]
+            for cells in self._split(section):
+                self._count += 1
+                for key, amount, unit in _amounts(cells):
+                    self._sums[key] += amount
+                    self._units[key] = min(unit, self._units.get(key, unit))
         figures = [figure for figure in _amounts(total) if figure[1]]
-        return any(self._adds_up(figures, self._count - count, sums) for count, sums in starts)
+        return any(self._fits(figures, self._count - count, sums) for count, sums in self._starts)
 
-    def _adds_up(self, figures: list[tuple[tuple[int, str], float, float]], count: int, before: _Sums) -> bool:
+    def _fits(self, figures: list[tuple[tuple[int, str], float, float]], count: int, before: _Sums) -> bool:
         """Half of the figures are enough, because a total can also have a year or an average."""
         fitting = set()
         for key, amount, unit in figures:

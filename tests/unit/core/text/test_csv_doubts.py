@@ -480,6 +480,36 @@ def test_label_in_the_middle_is_data_if_its_figures_do_not_add_up(above, size):
     assert cells(f"word;m;n\n{above}\nz;1;1\n", size) == rows
 
 
+@pytest.mark.parametrize("end", ["Total,,13.50\n3,pot,1\n", ORDERS])
+def test_rows_are_not_added_up_for_a_skipped_total_or_a_repeated_header(end, monkeypatch):
+    monkeypatch.delattr(csv_totals, "_amounts")
+
+    assert cells(ORDERS + end, skip_matching=("Total.*",))[:2] == TWO_ORDERS
+
+
+def test_total_in_the_last_row_is_rejected_without_adding_up_the_rows(monkeypatch):
+    monkeypatch.delattr(csv_totals, "_amounts")
+
+    with pytest.raises(InputError, match="line 4 looks like a total"):
+        cells(ORDERS + "Total,,13.50\n")
+
+
+@pytest.mark.parametrize("count", range(1, 12))
+def test_section_below_a_skipped_total_is_added_up_wherever_the_limit_falls(count, monkeypatch):
+    monkeypatch.setattr(csv_totals, "SECTION_LENGTH_MAX", 20)
+    text = "item,n\n" + "tea,1\nSubtotal,1\n" * count + "cup,2\npot,3\nTotal,5\njam,1\n"
+
+    with pytest.raises(InputError, match="'Total,5'"):
+        cells(text, skip_matching=("Subtotal,1",))
+
+
+def test_hinted_pattern_is_quoted_so_that_the_full_stop_is_not_pasted_with_it():
+    with pytest.raises(InputError) as caught:
+        cells("size,count\n38,4\nXL,\n")
+
+    assert "--skip-matching 'XL,'. " in caught.value.hint
+
+
 def test_sums_begin_again_below_a_section_that_is_too_long(monkeypatch):
     monkeypatch.setattr(csv_totals, "SECTION_LENGTH_MAX", 20)
 
