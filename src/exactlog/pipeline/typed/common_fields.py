@@ -41,14 +41,18 @@ class CommonFields:
                 self._narrow(part._names)  # noqa: SLF001
 
     def observe(self, values: pa.Array, declared: Collection[str]) -> None:
-        """Take some values. Tombstones and values that are not JSON objects do not count."""
+        """Take some values. Tombstones and values that are not JSON objects do not count.
+
+        Args:
+            declared: the fields that all these objects declare, or are known to have. They need no check.
+        """
         if self._names is not None and self._names.issubset(declared):
             return
-        objects = select_objects(values)[1].to_pylist()
+        objects = select_objects(values)[1]
         is_checked = False
-        for members in (found for found in map(load_object, objects) if found is not None):
+        for members in (found for each in objects if (found := load_object(each.as_py())) is not None):
             names = self._narrow([*members, *declared]).difference(declared)
-            if not names or (not is_checked and _all_have(objects, names)):
+            if not names or (not is_checked and _all_have(objects.to_pylist(), names)):
                 return
             is_checked = True
 

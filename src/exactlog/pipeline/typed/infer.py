@@ -49,8 +49,10 @@ _DOUBLE_DIGITS: Final = 17
 
 def widen(
     fields: Fields, values: pa.Array, value_format: ValueFormat = PLAIN, *, declared: Fields | None = None
-) -> None:
+) -> set[str]:
     """Widen `fields` in place so that they cover the binary values that are JSON objects.
+
+    Return some fields that all those objects have. Arrow reads a missing field as null, so one with a null is left out.
 
     Args:
         declared: the shapes that these values state for some of their fields.
@@ -58,6 +60,7 @@ def widen(
     rules, stated = CellRules(value_format), declared or {}
     found: Fields = {} if stated else fields
     maps = [name for name, shape in stated.items() if has_map(shape)]  # Their keys are data, not field names.
+    filled: list[set[str]] = []  # for each range
 
     def check(objects: pa.Array) -> Shape:
         schema = pa.schema(_arrow_type(found))
@@ -67,15 +70,19 @@ def widen(
         columns = {name: table[name].combine_chunks() for name in schema.names}
         doubles = [leaf for column in columns.values() for leaf in leaves(column) if leaf.type == pa.float64()]
         reject_inexact_doubles(objects, doubles)
+        filled.append({name for name, column in columns.items() if not column.null_count})
         return merge(found, {name: measure(column, found[name]) for name, column in columns.items()})
 
     for some, checked in by_halves(select_objects(values)[1], check):
         if checked is None:
-            for members in filter(None, map(load_object, some.to_pylist())):
+            parsed = [members for members in map(load_object, some.to_pylist()) if members is not None]
+            filled += [set(parsed[0]).intersection(*parsed)] if parsed else []
+            for members in parsed:
                 merge(found, _shape_of(members | dict.fromkeys(maps), rules, depth=0))
     if stated:
         checked_types = {name: _checked(shape, found.get(name)) for name, shape in stated.items() if name not in maps}
         merge(fields, found | stated | checked_types)
+    return set.intersection(*filled) if filled else set()
 
 
 def _checked(stated: Shape, found: Shape) -> Shape:

@@ -12,6 +12,7 @@ from exactlog.pipeline import read_arrow
 from exactlog.pipeline.data_source import ExactlogDataSource
 from exactlog.pipeline.read import inference
 from exactlog.pipeline.read.catalog_tables import table_schema
+from exactlog.pipeline.typed import common_fields
 from exactlog.pipeline.typed.common_fields import CommonFields
 from exactlog.pipeline.typed.ddl import parse_fields
 from exactlog.pipeline.typed.value_schema import ValueSchemaError
@@ -66,6 +67,21 @@ def test_field_of_all_objects_takes_the_name_despite_nulls_tombstones_and_corrup
     write(b'{"key":"a"}', None, b"not JSON", b'{"n":}', b"[1]", b'{"key":null,"value":1}', b'{"k\\u0065y":"b"}')
 
     assert read(options, flatten=True)["key"].drop_null().to_pylist() == ["a", "b"]
+
+
+def test_field_of_all_objects_needs_no_second_parse(options, write, monkeypatch):
+    monkeypatch.delattr(common_fields, "_all_have")
+    write(*[b'{"timestamp":1}'] * 300, b'{"n":}')
+
+    assert read(options, flatten=True)["timestamp"].drop_null().to_pylist() == [1] * 300
+
+
+@pytest.mark.parametrize("other", [b"{}", b'{"n":1}'])
+def test_one_object_without_the_field_among_many_fails_the_read(options, write, other):
+    write(*[b'{"n":1,"key":1}'] * 300, other, b'{"n":1,"key":1}')
+
+    with pytest.raises(ValueSchemaError, match="only some values have the field key,"):
+        read(options, flatten=True)
 
 
 def test_read_in_which_no_name_has_two_meanings_succeeds(options, write):
