@@ -70,7 +70,7 @@ def _amounts(cells: Sequence[str]) -> Iterator[tuple[tuple[int, str], float, flo
     """Yield each reading of each number: its column and decimal mark, its value, and that of its last digit."""
     for column, cell in enumerate(cells):
         if found := _AMOUNT.fullmatch(cell):
-            sign = -1 if "-" in found[1] or "(" in found[1] else 1
+            sign = -1 if re.search(r"^\D*[-\u2212(]|[0-9]-$", cell) else 1  # SAP writes `5-`, but `5,-` is a price.
             for mark in ".,":
                 whole, _, fraction = re.sub(f"[^0-9{mark}]", "", found[2]).partition(mark)
                 if (whole + fraction).isdigit():

@@ -450,6 +450,7 @@ def test_pattern_for_one_total_leaves_another_doubtful_row_an_error():
     [
         "a;12,5;1\nb;1.000;1\nTotal;1.012,50;2",
         "a;$ 1,200.10;\nb;(200.05);\nTotal;$ 1,000.05;",
+        "a;5,00-;\nb;\u22122;\nc;20,-;\nTotal;13;",
         "a;33.3;\nb;33.3;\nc;33.3;\nTotal;100.0;",
         "a;15;4\nb;17;-1\nSubtotal;16;3",
         "a;7;7\nTotal;99;98\nb;1;2\nc;2;2\nSubtotal;3;4",
