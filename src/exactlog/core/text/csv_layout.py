@@ -211,14 +211,13 @@ def _without_titles(rows: list[Row]) -> list[Row]:
 
 def _is_title(rows: list[Row], usual_extent: int) -> bool:
     row, following, *data = rows
-    is_set_apart = following.is_below_blank
     if "" in row.cells[1:usual_extent] and all(following.cells[:usual_extent]) and _labels(following, data):
         return True  # merged cells that group the columns
     if row.extent < usual_extent:
         is_prose = row.cells[0].startswith("#") or any(cell.startswith(" ") for cell in row.cells[1:])
-        return row.extent == 1 or is_set_apart or is_prose or 2 * row.extent <= usual_extent
+        return row.extent == 1 or following.is_below_blank or is_prose or 2 * row.extent <= usual_extent
     # A title as wide as the table shows only in the row after it, which has names above the columns of numbers.
-    return is_set_apart and bool(_labels(following, data)) and not data[0].is_below_blank
+    return following.is_below_blank and bool(_labels(following, data)) and not data[0].is_below_blank
 
 
 def _labels(row: Row, data: Sequence[Row]) -> list[str]:

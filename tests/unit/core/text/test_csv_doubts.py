@@ -488,6 +488,22 @@ def test_rows_are_not_added_up_for_a_skipped_total_or_a_repeated_header(end, mon
     assert cells(ORDERS + end, skip_matching=("Total.*",))[:2] == TWO_ORDERS
 
 
+@pytest.mark.parametrize("total", ["Total,,13.50\n", "Total,,99\n\n"])
+def test_rows_above_a_total_in_their_chunk_wait_for_the_decision(total):
+    reader = csv_reader()
+
+    assert reader.feed(ORDERS + total) == []
+    with pytest.raises(InputError, match="line 4 looks like a total"):
+        reader.feed("", is_last=True)
+
+
+def test_rows_that_waited_are_returned_in_order_if_the_total_is_data():
+    reader = csv_reader()
+
+    assert reader.feed(ORDERS + "Total,,99\n") == []
+    assert [line for line, _ in reader.feed("3,pot,1\n")] == [2, 3, 4, 5]
+
+
 def test_total_in_the_last_row_is_rejected_without_adding_up_the_rows(monkeypatch):
     monkeypatch.delattr(csv_totals, "_amounts")
 
