@@ -92,9 +92,9 @@ class JsonSplitter:
                     f"line {self._line} follows a JSON array, so it is unclear whether that array is one value",
                     hint="Use --format json for a record per element, or --format lines for one per line.",
                 )
-            case _Expect.TOP_LEVEL, "[" if (is_unwrapped := self._is_unwrapped(is_last=is_last)) is None:
-                return False
-            case _Expect.TOP_LEVEL, "[" if is_unwrapped:
+            case _Expect.TOP_LEVEL, "[" if (is_unwrapped := self._is_unwrapped(is_last=is_last)) is not False:
+                if is_unwrapped is None:
+                    return False
                 self._expect = _Expect.FIRST_ELEMENT
             case _Expect.FIRST_ELEMENT | _Expect.COMMA, "]":
                 self._expect = _Expect.TOP_LEVEL if self._arrays is Arrays.ALL else _Expect.END_OF_INPUT
