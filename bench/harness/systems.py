@@ -107,7 +107,8 @@ def touch_memory(size_bytes: int) -> None:
     A virtual machine's host provides each page at its first use. That can triple a broker's time for a write, and
     would penalize whichever side happens to get the fresh pages.
     """
-    mmap.mmap(-1, size_bytes, flags=mmap.MAP_PRIVATE | mmap.MAP_POPULATE).close()
+    if sys.platform == "linux":  # the benchmarks need Linux, but their types are also checked on macOS
+        mmap.mmap(-1, size_bytes, flags=mmap.MAP_PRIVATE | mmap.MAP_POPULATE).close()
 
 
 def _require_same_version(python: Path) -> None:

@@ -203,10 +203,9 @@ def check_cached_reads(existing: Path) -> Finding:
         except (OSError, NotImplementedError) as error:
             message = f"a read in {existing} cannot be limited to the page cache: {error}"
             why = "the broker reads each large fetch twice, which slows consumers"
-            if sys.platform != "linux":
-                return ok("cached reads", f"{message}. So {why}")
             hint = "Use ext4, XFS or Btrfs, on Linux 4.14 and glibc 2.26 or later."
-            return warn("cached reads", message, why=why, hint=hint)
+            warning = warn("cached reads", message, why=why, hint=hint)
+            return warning if sys.platform == "linux" else ok("cached reads", f"{message}. So {why}")
     return ok("cached reads", "the broker reads cached records once, without a thread")
 
 
