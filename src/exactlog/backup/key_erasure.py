@@ -42,7 +42,7 @@ from exactlog.core.model.topic_name import SCHEMAS_TOPIC
 from exactlog.core.protocol.messages.delete_records import KeyErasure, KeyMatch
 
 ROUNDS_MAX: Final = 10
-"""How often new copies are erased before the call fails."""
+"""The call fails if it still finds new copies after erasing this many times."""
 _ALL_OFFSETS: Final = 2**63 - 1
 
 type Progress = Callable[[str, int, int], None]

@@ -1,7 +1,7 @@
 """Keeps the backup's copy of one partition up to date.
 
 The broker keeps running and only delays packing, so a bucket that is down costs little disk space. If retention,
-compaction or packing deletes a file first, the cut is outdated. What was uploaded stays known, so the next attempt is
+compaction or packing deletes a file first, the cut is outdated. The next attempt reuses the uploaded bytes, so it is
 shorter.
 
 An *extent* is a checksummed byte range of an object in the backup. A segment only grows, so an update adds extents for

@@ -8,7 +8,8 @@ Errors:
 - TRANSACTIONAL_ID_AUTHORIZATION_FAILED, GROUP_AUTHORIZATION_FAILED and TOPIC_AUTHORIZATION_FAILED.
 - INVALID_GROUP_ID, UNKNOWN_TOPIC_OR_PARTITION, UNKNOWN_TOPIC_ID and OFFSET_METADATA_TOO_LARGE.
 - UNKNOWN_MEMBER_ID, ILLEGAL_GENERATION, STALE_MEMBER_EPOCH, FENCED_INSTANCE_ID and GROUP_ID_NOT_FOUND.
-  Unlike in Kafka, a partition that the member has lost also gets ILLEGAL_GENERATION (`core/group/ownership.py`).
+  Unlike in Kafka, a partition that the member has lost also gets ILLEGAL_GENERATION, in both group protocols.
+  See `_reject_lost_partition` in `core/group/committed_offsets.py`.
 - INVALID_PRODUCER_ID_MAPPING, INVALID_PRODUCER_EPOCH and CONCURRENT_TRANSACTIONS.
 - TRANSACTION_ABORTABLE, or INVALID_TXN_STATE before version 4: the group is not in an open transaction.
 - NOT_COORDINATOR and COORDINATOR_NOT_AVAILABLE. The latter is also returned while a coordinator is loading, and when

@@ -2,7 +2,7 @@
 
 Each of its requests lists all of its partitions, and each response must too. An *implicit session* compares a request
 with the previous one on the same connection. Only the partitions whose entry or log has changed are read again, and
-the others keep their encoded results. The client cannot tell the difference, so a session may end at any time.
+the others keep their encoded results. The responses are the same without a session, so one may end at any time.
 """
 
 from collections.abc import Hashable, Sequence

@@ -44,7 +44,7 @@ UNASSIGNED: Final = Assignment()
 
 
 class Subscription(NamedTuple):
-    """What a member reads: the topics that it names, and those that match its regex and are not hidden from it."""
+    """A member's topics: those that it names, and those that match its regex and are not hidden from it."""
 
     names: frozenset[str]
     regex: str
@@ -84,7 +84,7 @@ class ConsumerGroup:
         static_members: maps each instance id to its member id.
         votes: how many members prefer each assignor.
         classic_members: the members that use the classic protocol.
-        rejoining: not state. These classic members were told to rejoin, and their rebalance timer is running.
+        rejoining: not state. The classic members that must rejoin, and whose rebalance timer is running.
         size_bytes: the estimated size of the members and the matches.
         topics_version: a cache, not state. The topics had this version when `epoch.metadata_hash` was last found to be
             current.
@@ -118,7 +118,7 @@ class ConsumerGroup:
         """Return a partition of a member's commit that another member owns.
 
         The current epoch does not rule that out. librdkafka's heartbeat can leave out a partition that it is still
-        starting, so the partition moves although the member goes on to read it. Every such commit must fail, because
+        starting, so the partition moves although the member then reads it. Every such commit must fail, because
         the member learns of the move only after its next heartbeats. Classic members keep their own protocol's rules.
         """
         if request.member_id not in self.classic_members:
