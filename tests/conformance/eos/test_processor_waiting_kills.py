@@ -10,6 +10,7 @@ import pytest
 from confluent_kafka.admin import AdminClient
 
 from exactlog.eos import Processor
+from exactlog.testing.clock import MovableClock, RealClock
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.xdist_group("kafka"), pytest.mark.slow, pytest.mark.timeout(900)]
@@ -83,7 +84,7 @@ def test_no_timeout_overtakes_a_payment_or_its_retry_through_kills(bootstrap, ju
     assert len(judge.values(f"{group}.exactlog-retry-1")) == PAID_COUNT // 10
 
 
-def test_run_without_follow_leaves_a_retry_waiting_and_a_run_without_steps_handles_it(bootstrap, judge):
+def test_retry_waits_through_runs_without_follow_and_a_run_without_steps_handles_it_when_due(bootstrap, judge):
     group = judge.create_topic(f"orders-{uuid.uuid4().hex}")
     judge.fill(group, [b"tea"])
     seen = []
@@ -92,8 +93,13 @@ def test_run_without_follow_leaves_a_retry_waiting_and_a_run_without_steps_handl
         seen.append((order.topic(), order.offset()))
         assert len(seen) > 1
 
-    for steps_s, calls in [([3600], 1), ([3600], 1), ([], 2)]:
-        Processor(bootstrap, group=group, topics=[group], handle=fail_once, retry_delays_s=steps_s).run(follow=False)
+    clock = MovableClock(RealClock())
+    for elapsed_s, steps_s, calls in [(0, [3600], 1), (0, [3600], 1), (0, [], 1), (3600, [], 2)]:
+        clock.advance_ms(elapsed_s * 1000)
+        processor = Processor(
+            bootstrap, group=group, topics=[group], handle=fail_once, retry_delays_s=steps_s, clock=clock
+        )
+        processor.run(follow=False)
         assert seen == [(group, 0)] * calls
 
     topics = AdminClient({"bootstrap.servers": bootstrap}).list_topics(timeout=60).topics
