@@ -34,6 +34,7 @@ from tests.support.leaks import Leaks
 from tests.support.leftover_clients import LeftoverClients
 from tests.support.missing_packages import CassandraModule, skip_without
 from tests.support.parts import PARTS_BY_NAME, is_outside, select_part
+from tests.support.patience import patient_deadlines  # noqa: F401  a fixture
 from tests.support.scheduling import GroupScheduling, offer_groups_file, write_groups
 from tests.support.shards import ShardScheduling, configure_shards, is_sharded
 from tests.support.shared_brokers import SharedBrokers

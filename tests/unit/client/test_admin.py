@@ -82,6 +82,7 @@ async def test_lost_connection_is_reopened():
         assert (await client.describe_cluster()).cluster_id == "toy"
 
 
+@pytest.mark.usefixtures("patient_deadlines")
 async def test_unreachable_cluster_fails_at_the_deadline_with_the_reason():
     async with serving() as served:
         host, port = served.address
@@ -93,6 +94,7 @@ async def test_unreachable_cluster_fails_at_the_deadline_with_the_reason():
     assert "exactlog serve" in error.value.hint
 
 
+@pytest.mark.usefixtures("patient_deadlines")
 async def test_silent_broker_fails_at_the_deadline():
     cluster = ToyCluster()
     cluster.scripts[ApiKey.METADATA].append(lambda *_: None)
@@ -101,6 +103,7 @@ async def test_silent_broker_fails_at_the_deadline():
             await client.describe_cluster()
 
 
+@pytest.mark.usefixtures("patient_deadlines")
 async def test_deadline_error_names_the_broker_error():
     cluster = ToyCluster()
     cluster.add_topic("orders", leaders=(-1,))

@@ -204,6 +204,7 @@ async def test_timeout_is_an_unknown_outcome():
             await client.append("orders", 0, RECORDS, expected_version=0)
 
 
+@pytest.mark.usefixtures("patient_deadlines")
 async def test_unknown_outcome_with_txn_id_is_retryable():
     cluster = script(cluster_with(1), carry_out_and_hang_up)
     async with running(cluster, ONE_ATTEMPT) as client:
@@ -243,6 +244,7 @@ async def test_transient_rejection_is_retried_without_txn_id():
         assert await client.append("orders", 0, RECORDS, expected_version=0) == Committed(1, 0, 1)
 
 
+@pytest.mark.usefixtures("patient_deadlines")
 async def test_persistent_storage_error_raises():
     rejection = reject(ErrorCode.KAFKA_STORAGE_ERROR, error_message="no space left")
     cluster = script(cluster_with(1), rejection)

@@ -208,6 +208,7 @@ async def test_permanent_error_in_one_partition_ends_the_read():
             await values_of(client.consume({PLACE: 0, OTHER: 0}, ends={PLACE: 3, OTHER: 3}))
 
 
+@pytest.mark.usefixtures("patient_deadlines")
 async def test_leaderless_partition_fails_the_read_only_at_the_deadline():
     cluster = cluster_with(1, -1)
     settings = ClientSettings(deadline_ms=300, backoff_ms=1, fetch_wait_ms_max=1)

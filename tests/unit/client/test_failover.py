@@ -82,6 +82,7 @@ async def test_empty_fetch_below_the_end_is_retried(client, partition, intercept
     assert await committed_values(client, partition.topic) == [b"a", b"b"]
 
 
+@pytest.mark.usefixtures("patient_deadlines")
 async def test_fetches_that_stay_empty_fail_at_the_deadline(client, partition, intercept):
     intercept(FetchResponse, lambda _, response: with_partition(response, records=b""))
 
@@ -137,6 +138,7 @@ async def test_hung_bootstrap_server_is_skipped(exactlog_broker, partition):
             assert await client.partition_count(partition.topic) == 1
 
 
+@pytest.mark.usefixtures("patient_deadlines")
 async def test_deadline_error_names_the_first_cause():
     reasons = ["the disk is full"]
 

@@ -425,6 +425,7 @@ async def test_permanent_heartbeat_error_is_raised_by_the_rejoin():
             assert [found async for found in records]
 
 
+@pytest.mark.usefixtures("patient_deadlines")
 async def test_missing_coordinator_fails_at_the_deadline():
     cluster = cluster_with()
     cluster.fail_next(ApiKey.JOIN_GROUP, *[ErrorCode.COORDINATOR_LOAD_IN_PROGRESS] * 10_000)
@@ -434,6 +435,7 @@ async def test_missing_coordinator_fails_at_the_deadline():
     assert error.value.kafka_error is ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
 
 
+@pytest.mark.usefixtures("patient_deadlines")
 async def test_unreachable_coordinator_is_named():
     cluster = cluster_with(broker_count=2)
     cluster.coordinator_id = 2

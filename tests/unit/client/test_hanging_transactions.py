@@ -99,6 +99,7 @@ async def test_open_transaction_includes_its_coordinator_state():
     "rejection",
     [ErrorCode.COORDINATOR_NOT_AVAILABLE, ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, ErrorCode.NOT_COORDINATOR],
 )
+@pytest.mark.usefixtures("patient_deadlines")
 async def test_transaction_is_reported_as_undecided_while_coordinators_are_unavailable(rejection):
     cluster = cluster_with((A, open_at(2, producer_id=7)))
     cluster.handle_list_transactions = lambda *_: ListTransactionsResponse(error_code=rejection)
@@ -109,6 +110,7 @@ async def test_transaction_is_reported_as_undecided_while_coordinators_are_unava
     assert (found.topic_partition, found.start_offset, found.is_undecided, found.hangs) == (A, 2, True, False)
 
 
+@pytest.mark.usefixtures("patient_deadlines")
 async def test_permanent_coordinator_error_is_raised():
     cluster = cluster_with((A, open_at(2, producer_id=7)))
     rejected = ListTransactionsResponse(error_code=ErrorCode.UNKNOWN_SERVER_ERROR)

@@ -126,6 +126,7 @@ async def test_deadline_restarts_with_a_new_step():
     assert await retry("walk", walk, ClientSettings(deadline_ms=250), progress) == "done"
 
 
+@pytest.mark.usefixtures("patient_deadlines")
 async def test_repeated_steps_do_not_restart_the_deadline():
     progress = Progress()
 

@@ -37,6 +37,7 @@ async def test_stopped_broker_is_skipped_if_it_runs_no_coordinator():
         assert await names(client) == ["g1", "g2"]
 
 
+@pytest.mark.usefixtures("patient_deadlines")
 async def test_stopped_coordinator_fails_the_listing():
     cluster = FailingCluster((1, 2, 3), ())
     async with running(cluster, replace(SETTINGS, deadline_ms=200)) as client:

@@ -212,6 +212,7 @@ def sent_identities(cluster: ToyCluster) -> list[tuple[int, int]]:
     return list(dict.fromkeys((header.producer_id, header.producer_epoch) for header in sent_headers(cluster)))
 
 
+@pytest.mark.usefixtures("patient_deadlines")
 async def test_unknown_outcome_raises_the_epoch():
     cluster = cluster_with(1)
     cluster.scripts[ApiKey.PRODUCE].append(lambda *_: None)
@@ -229,6 +230,7 @@ async def test_unknown_outcome_raises_the_epoch():
     assert contents(cluster) == [[b"b"]]
 
 
+@pytest.mark.usefixtures("patient_deadlines")
 async def test_unknown_outcome_in_the_last_epoch_replaces_the_producer_id():
     cluster = cluster_with(1)
     last = InitProducerIdResponse(producer_id=7, producer_epoch=2**15 - 1)
@@ -313,6 +315,7 @@ async def test_dead_leader_is_replaced():
     assert contents(cluster) == [[b"a", b"b"]]
 
 
+@pytest.mark.usefixtures("patient_deadlines")
 async def test_unreachable_leader_error_has_its_address():
     cluster = cluster_with(2)
     async with running(cluster, ClientSettings(deadline_ms=300, backoff_ms=1)) as client:
@@ -323,6 +326,7 @@ async def test_unreachable_leader_error_has_its_address():
         assert error.value.retryable
 
 
+@pytest.mark.usefixtures("patient_deadlines")
 async def test_unknown_leader_is_an_error():
     cluster = cluster_with(1)
     cluster.topics["orders"].logs[0].leader_id = 9

@@ -337,6 +337,7 @@ async def test_lost_end_txn_is_retried_and_cannot_end_the_next_transaction(level
 
 
 @both_levels
+@pytest.mark.usefixtures("patient_deadlines")
 async def test_unconfirmed_end_txn_is_unknown_and_repeatable(level):
     cluster = cluster_at(level)
     async with running(cluster) as client, client.transactional_producer("pay") as producer:
@@ -358,6 +359,7 @@ async def test_unconfirmed_end_txn_is_unknown_and_repeatable(level):
 
 
 @both_levels
+@pytest.mark.usefixtures("patient_deadlines")
 async def test_commit_that_was_certainly_not_applied_leaves_the_transaction_open(level):
     cluster = cluster_at(level)
     async with running(cluster) as client, client.transactional_producer("pay") as producer:

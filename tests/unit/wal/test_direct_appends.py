@@ -146,6 +146,7 @@ async def test_first_attempt_that_arrives_after_its_rejected_retry_is_not_append
     assert await stored(url) == [b"first"]
 
 
+@pytest.mark.usefixtures("patient_deadlines")
 async def test_write_to_a_stopped_broker_is_reported_as_not_written(broker, url, region):
     await asyncio.to_thread(broker.stop)
     with impatient(SETTINGS, deadline_ms=300), pytest.raises(UnavailableError):

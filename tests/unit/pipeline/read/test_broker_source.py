@@ -193,6 +193,7 @@ async def test_empty_fetch_before_the_end_of_a_slice_is_retried(isolation):
     assert await asked(cluster, lambda source: values(source, 0, 2), isolation=isolation) == [b"0", b"1"]
 
 
+@pytest.mark.usefixtures("patient_deadlines")
 async def test_slice_that_extends_past_the_log_fails_at_the_deadline():
     settings = replace(SETTINGS, deadline_ms=500)
 

@@ -432,6 +432,7 @@ def test_missing_topic_is_named_unless_the_broker_creates_it(options):
     assert "topic nowhere" in str(failure.error())
 
 
+@pytest.mark.usefixtures("patient_deadlines")
 def test_unreachable_broker_is_named(options, monkeypatch):
     hasty = sink_transaction.ClientSettings(deadline_ms=300)
     monkeypatch.setattr(sink_transaction, "CONTACT_SETTINGS", hasty)
@@ -440,6 +441,7 @@ def test_unreachable_broker_is_named(options, monkeypatch):
         begin(away, away.group_id)
 
 
+@pytest.mark.usefixtures("patient_deadlines")
 def test_abort_without_a_broker_does_not_raise(options, monkeypatch, caplog):
     transaction = begin(options, options.group_id)
     monkeypatch.setattr(sink_transaction, "CONTACT_SETTINGS", sink_transaction.ClientSettings(deadline_ms=300))
