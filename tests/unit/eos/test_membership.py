@@ -1,13 +1,14 @@
-"""The generations in which a cooperative processor commits, for each order of librdkafka's joins and callbacks."""
+"""The generations and epochs in which a processor commits, for each order of librdkafka's joins and callbacks."""
 
 import struct
 from contextlib import closing
+from unittest.mock import Mock
 
 import pytest
 from confluent_kafka import Consumer
 
 from exactlog.eos.processing.group import membership
-from exactlog.eos.processing.group.membership import CooperativeGuard, _generation_of
+from exactlog.eos.processing.group.membership import CooperativeGuard, EpochGuard, _generation_of
 from exactlog.eos.runtime.admin import GroupPhase
 
 
@@ -131,6 +132,18 @@ def test_commit_in_the_assigned_generation_is_checked_only_after_a_slow_call(mon
     monkeypatch.setattr(membership, "monotonic", iter([0, call_s]).__next__)
 
     assert outcome("polled mixed grown") == expected
+
+
+def test_consumer_protocol_confirms_each_assignment_of_an_epoch_once():
+    group = Mock(confirm_partitions=Mock(side_effect=[True, False, True]))
+    guard = EpochGuard(ScriptedConsumer(b"CGMDv2:"), group)
+
+    def commits_after_an_assignment():
+        guard.note_assignment()
+        return [guard.for_commit() is not None for _ in range(3)]
+
+    assert commits_after_an_assignment() == [True, True, True]
+    assert commits_after_an_assignment() == [False, True, True]
 
 
 def test_metadata_of_the_installed_client_has_the_known_form():
