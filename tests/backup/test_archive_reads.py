@@ -2,12 +2,15 @@
 
 import json
 import shutil
-from contextlib import closing
+import uuid
+from contextlib import closing, nullcontext
 
 import pytest
+from confluent_kafka.admin import AdminClient
 
 from exactlog.backup import create_backup, cut_filesystem
 from exactlog.backup.directory_store import DirectoryStore
+from exactlog.core.group.limits import ARCHIVE_PREFIX
 from exactlog.errors import (
     BackupUnavailableError,
     DamageError,
@@ -18,6 +21,7 @@ from exactlog.errors import (
     OffsetOutOfRangeError,
 )
 from exactlog.pipeline import Connection, read_arrow
+from exactlog.pipeline.read import broker_source
 from exactlog.pipeline.read.read_options import parse_read_options
 from exactlog.pipeline.read.source import Slice
 from exactlog.pipeline.read.source_factory import open_source
@@ -36,6 +40,7 @@ from tests.backup.archiving import (
     values,
 )
 from tests.backup.support import producer_of
+from tests.conformance.eos.client_adapters import Judge
 from tests.support.raw_client import RawClient
 
 __all__ = ["archive", "broker", "small_objects"]
@@ -312,3 +317,43 @@ def test_reader_needs_no_permission_on_groups(archive):
         assert [row["value"] for row in rows(**read, archives=True)] == numbers(0, 2)
         with pytest.raises(DataLossError):
             rows(**read)
+
+
+@pytest.mark.peer
+def test_read_on_apache_kafka_fails_once_the_broker_has_forgotten_the_archive(apache_kafka, archive, tmp_path):
+    archive.broker = kafka = apache_kafka
+    topic = f"usage-{uuid.uuid4().hex}"
+    judge = Judge(kafka.bootstrap_servers)
+    judge.create_topic(topic)
+    judge.fill(topic, numbers(0, 4))
+    assert history(kafka, topic) == numbers(0, 4)
+    assert archive(2, topic=topic) == [2]
+    assert history(kafka, topic) == numbers(0, 4)
+
+    admin = AdminClient({"bootstrap.servers": kafka.bootstrap_servers})
+    groups = [each.group_id for each in admin.list_consumer_groups().result().valid]
+    for deleted in admin.delete_consumer_groups([each for each in groups if each.startswith(ARCHIVE_PREFIX)]).values():
+        deleted.result()  # Kafka does this after `offsets.retention.minutes`.
+
+    with pytest.raises(DataLossError, match=r"offsets 0 to 1 .* lists no archive") as caught:
+        history(kafka, topic)
+    assert "archives=[URL]" in caught.value.hint
+    assert history(kafka, topic, archives=[str(tmp_path / "first")]) == numbers(0, 4)
+    assert history(kafka, topic, archives=False) == numbers(2, 4)
+
+
+@pytest.mark.parametrize("is_reported", [True, False])
+def test_trim_without_an_archive_fails_a_read_only_if_the_broker_can_forget_archives(
+    broker, capsys, monkeypatch, is_reported
+):
+    async def reports_nothing(_cluster, _settings, names):
+        return dict.fromkeys(names)
+
+    if not is_reported:
+        monkeypatch.setattr(broker_source, "request_archives", reports_nothing)
+    fill(broker, numbers(0, 4))
+    assert history(broker) == numbers(0, 4)
+    trim(broker, capsys, 2)
+
+    with nullcontext() if is_reported else pytest.raises(DataLossError, match="lists no archive"):
+        assert history(broker) == numbers(2, 4)

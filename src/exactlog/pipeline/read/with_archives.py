@@ -79,6 +79,7 @@ class WithArchives(_Log):
         self._parts = ArchiveParts(options, columns)
         self._starts: dict[TopicPartition, int] = {}  # the log starts, as far as this source has seen them
         self._archived: dict[TopicPartition, _Archived | None] = {}
+        self._unknown: set[TopicPartition] = set()  # The broker may have forgotten the archives of these.
         self._ids: dict[str, str] = {}
         self._checked: dict[TopicPartition, tuple[int, int | None]] = {}
 
@@ -213,13 +214,9 @@ class WithArchives(_Log):
 
     def require_choice(self, names: Collection[TopicPartition], options: ReadOptions) -> None:
         """Raise `ArchivedRecordsError` if a new read would omit archived records, and has not said that it may."""
-        if (
-            self._includes_archives
-            or not self._read.fail_on_data_loss
-            or options.starting_version not in {None, 0, "earliest"}
-        ):
+        if not self._read.fail_on_data_loss or options.starting_version not in {None, 0, "earliest"}:
             return
-        for name, (known, _) in self._archives_of(names if options.starting_offsets != "latest" else ()).items():
+        for name, known in self._omitted_archives(names if options.starting_offsets != "latest" else ()).items():
             start, end, since_ms = 0, self._starts[name], options.since_ms
             match options.starting_offsets:
                 case Offsets(by_partition=offsets) if (offset := offsets.get(name, EARLIEST)) != EARLIEST:
@@ -237,12 +234,14 @@ class WithArchives(_Log):
                 if max(start, each.start_offset) < min(end, each.end_offset) and each.times.overlaps(
                     since_ms, options.until_ms
                 ):
-                    raise ArchivedRecordsError(
-                        f"this read would omit offsets {each.start_offset} to {each.end_offset - 1} of "
-                        f"{name_partition(name)}, which have moved to the archive at {each.url}",
-                        hint="To read the archives too, pass archives=True (--archives). To read only the topic, pass "
-                        "archives=False (--no-archives).",
-                    )
+                    raise _omission(name, each)
+
+    def _omitted_archives(self, names: Collection[TopicPartition]) -> dict[TopicPartition, Sequence[KnownArchive]]:
+        """Return the archives that a new read leaves out. One without a URL stands for any that may be forgotten."""
+        archived = self._archives_of(names)
+        if not self._includes_archives:
+            return {name: each.known for name, each in archived.items()}
+        return {name: [KnownArchive(url="", end_offset=self._starts[name])] for name in names if name in self._unknown}
 
     def without_position(self, extents: Mapping[TopicPartition, Extent]) -> Mapping[TopicPartition, Extent]:
         """Return the extents in which a stream begins. One that `require_choice` exempts begins after the archives."""
@@ -312,8 +311,9 @@ class WithArchives(_Log):
             except ExactlogError as error:
                 error.hint = f"{_ONLY_THE_TOPIC} {error.hint}".rstrip()
                 raise
+            self._unknown = (self._unknown | set(missing)) - found.keys()
             given = self._read.archives if isinstance(self._read.archives, tuple) else ()
-            histories = super().histories([name for name in missing if given or found[name]])
+            histories = super().histories([name for name in missing if given or found.get(name)])
             lists = {name: list(found[name]) for name in histories}
             for url in given:
                 self._add_given(url, lists, histories)
@@ -425,6 +425,17 @@ def _cut(archive: KnownArchive, log_start: int, history: PartitionHistory) -> Kn
     if times.max_ms == RangeTimes().max_ms and history.trimmed_timestamp:
         times = replace(times, max_ms=max(history.trimmed_timestamp, history.expired_timestamp))
     return replace(archive, end_offset=min(archive.end_offset, log_start), times=times)
+
+
+def _omission(name: TopicPartition, archive: KnownArchive) -> ArchivedRecordsError:
+    offsets = f"offsets {archive.start_offset} to {archive.end_offset - 1} of {name_partition(name)}"
+    if archive.url:
+        message = f"this read would omit {offsets}, which have moved to the archive at {archive.url}"
+        hint = "To read the archives too, pass archives=True (--archives)."
+    else:
+        message = f"this read would omit {offsets}, for which the broker lists no archive"
+        hint = "Apache Kafka forgets archives, so pass their locations: archives=[URL] (--archive URL)."
+    return ArchivedRecordsError(message, hint=f"{hint} To read only the topic, pass archives=False (--no-archives).")
 
 
 def _gap(name: TopicPartition, span: Span) -> OffsetOutOfRangeError:
