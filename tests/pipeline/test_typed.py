@@ -104,7 +104,7 @@ def test_views_and_exports_agree_on_quoted_numbers(spark, broker, tmp_path):
 
 
 def test_sql_prints_typed_rows_and_escapes_control_characters(spark, broker, capfd):
-    produce(broker, {"id": 10, "item": "\x1b[2J"}, {"id": 9, "timestamp": "x"}, b"\xff")
+    produce(broker, {"id": 10, "item": "\x1b[2J", "timestamp": "w"}, {"id": 9, "timestamp": "x"}, b"\xff")
     query = "SELECT id, id, item, timestamp, _corrupt_record, 1.5 AS d FROM Orders ORDER BY offset"
 
     def run(*arguments):
@@ -114,7 +114,7 @@ def test_sql_prints_typed_rows_and_escapes_control_characters(spark, broker, cap
     assert (code, [list(row.values()) for row in json.loads(printed.out)]) == (
         0,
         [
-            [10, 10, "\x1b[2J", None, None, 1.5],
+            [10, 10, "\x1b[2J", "w", None, 1.5],
             [9, 9, None, "x", None, 1.5],
             [None, None, None, None, {"base64": "/w=="}, 1.5],
         ],
