@@ -4,6 +4,7 @@ import asyncio
 from contextlib import asynccontextmanager
 
 from aiokafka import AIOKafkaConsumer, AIOKafkaProducer, TopicPartition
+from aiokafka.errors import IllegalStateError
 
 from exactlog.eos import AbortableError, RetriableError, transaction
 from tests.simulation.proxy.run import ORDERS_PER_PARTITION, PARTITIONS, TIMEOUT_S, OwnAbortError
@@ -11,7 +12,7 @@ from tests.simulation.proxy.run import ORDERS_PER_PARTITION, PARTITIONS, TIMEOUT
 
 async def own_loop(run):
     """Use only the client's calls. Its commit ignores a rejected record, so the program awaits each delivery."""
-    async with _clients(run) as (producer, consumer):
+    async with _fatal_state_as_error(), _clients(run) as (producer, consumer):
         consumer.assign([TopicPartition(run.orders, partition) for partition in PARTITIONS])
         while not await _is_done(run, consumer):
             if not (orders := await consumer.getmany(timeout_ms=200, max_records=run.batch_size())):
@@ -50,6 +51,17 @@ async def block(run):
                     run.maybe_abort()
             except (OwnAbortError, AbortableError, RetriableError) as error:
                 run.note_abort(attempt, error)
+
+
+@asynccontextmanager
+async def _fatal_state_as_error():
+    """A late InitProducerId fences the producer in the background. aiokafka's next call then fails an assertion."""
+    try:
+        yield
+    except AssertionError as error:
+        if not str(error).startswith("Invalid state transition TransactionState.FATAL_ERROR"):
+            raise
+        raise IllegalStateError(str(error)) from error
 
 
 @asynccontextmanager
