@@ -5,6 +5,6 @@ from exactlog.core.model.errors import ExactlogError
 
 install_finder()
 
-__version__ = "2.1.0"
+__version__ = "3.0.0"
 
 __all__ = ["ExactlogError", "__version__"]
