@@ -24,7 +24,8 @@ sys.meta_path.insert(0, Missing())
 import pyspark_exactlog
 from exactlog.pipeline import read_arrow
 print(read_arrow(path=sys.argv[1], schema="total INT", flatten=True).read_all()["total"].to_pylist())
-print(read_arrow(path=sys.argv[1], flatten=True).schema.names[:2], hasattr(pyspark_exactlog, "DefaultSource"))
+inferred = read_arrow(path=sys.argv[1], schema="infer").schema.field("value").type
+print([field.name for field in inferred], hasattr(pyspark_exactlog, "DefaultSource"))
 """
 
 
