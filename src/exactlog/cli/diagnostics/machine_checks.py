@@ -193,7 +193,7 @@ def check_sync(existing: Path, sync_ms: float) -> Finding:
 
 
 def check_cached_reads(existing: Path) -> Finding:
-    """Check that the broker can tell which records are in the page cache. Only Linux can, so only Linux warns."""
+    """Check that the broker can detect which records are in the page cache. Only Linux can, so only Linux warns."""
     with tempfile.TemporaryFile(dir=existing, buffering=0) as file:
         file.write(b"x")
         try:

@@ -32,7 +32,7 @@ from exactlog.pipeline.read.source import Extent, Slice, Source, VisibleBatch, n
 if TYPE_CHECKING:
 
     class _Log(Source):
-        """What the class after `WithArchives` in a source's bases provides."""
+        """The methods that `WithArchives` needs from the next class in a source's bases."""
 
         topic_ids: dict[str, str]
 
