@@ -29,6 +29,7 @@ from tests.peers.postgresql import PostgreSQL, postgresql_programs
 from tests.support.broker_fixtures import CHECKS_REPLICAS
 from tests.support.commit_engine import ENGINES, use_engine
 from tests.support.compiled_broker import skip_tests_that_patch_compiled_code
+from tests.support.epoch_steps import distinct_epoch_steps  # noqa: F401  a fixture
 from tests.support.hung_tests import HungTests
 from tests.support.leaks import Leaks
 from tests.support.leftover_clients import LeftoverClients
