@@ -12,7 +12,6 @@ from bench.harness.report import Caption
 _KAFKA: Final = "Kafka, which does not sync"
 _SYNCED_KAFKA: Final = "Kafka, set to sync"
 _SAME_KAFKA: Final = "The same measurement of Kafka"
-_BROKER_TIME: Final = "The broker's processor time for each (less is better)"
 _CONNECTOR: Final = "Spark's Kafka connector"
 _SAME_BROKER: Final = "on the same exactlog broker"
 
@@ -26,8 +25,7 @@ HEADLINES: Final = {
         _SAME_KAFKA,
         p99_work="Time within which 99% of those transactions finish (less is better)",
     ),
-    "txn-interpreted-time": Caption(f"{_BROKER_TIME}, plain installation", _SAME_KAFKA),
-    "txn-broker-time": Caption(f"{_BROKER_TIME}, compiled broker", _SAME_KAFKA),
+    "txn-broker-time": Caption("The broker's processor time for each (less is better), compiled broker", _SAME_KAFKA),
     "produce-synced": Caption(
         "Batched writes of 1 KiB records by one Go client, **both sides sync**, compiled broker", _SYNCED_KAFKA
     ),
@@ -42,7 +40,8 @@ HEADLINES: Final = {
         f"A hand-written Python loop with 10,000 in each, {_SAME_BROKER}",
     ),
     "processor-batch-copy-quix": Caption(
-        "Orders billed into PostgreSQL by a batch handler, compiled broker", "Quix Streams, which can repeat them"
+        "Orders billed into PostgreSQL by a batch handler with COPY, compiled broker",
+        "Quix Streams, which can repeat them",
     ),
     "spark-typed": Caption("JSON records read into columns in Spark, compiled broker", f"{_CONNECTOR}, {_SAME_BROKER}"),
     "spark-export-rate": Caption(
