@@ -1,9 +1,11 @@
-"""Keeps a test's fault points away from the shared brokers that it does not use.
+"""Keeps a test's fault points and log records apart from the shared brokers that it does not use.
 
-Fault points are global, and an idle broker still writes, for example when a group member expires. It would take the
-crash that another test has armed, and then hang for all its own tests.
+Fault points and loggers are global, and an idle broker still writes, for example when a group member expires. It would
+take the crash that another test has armed, and then hang for all its own tests. Its warnings would fail a test that
+expects none.
 """
 
+import logging
 import threading
 from functools import wraps
 
@@ -19,24 +21,20 @@ class SharedBrokers:
     """A pytest plugin."""
 
     def __init__(self):
-        self._values = {}
+        self._started = set()
         self._item = None
         self._patches = pytest.MonkeyPatch()
 
     def pytest_configure(self):
-        start, count = threading.Thread.start, ArmedAction.count
+        start = threading.Thread.start
 
         def start_with_owner(thread):
             setattr(thread, _OWNER, _current_owner())
             start(thread)
 
-        @wraps(count)
-        def count_if_used(action):
-            if self._is_used(_current_owner()):
-                count(action)
-
         self._patches.setattr(threading.Thread, "start", start_with_owner)
-        self._patches.setattr(ArmedAction, "count", count_if_used)
+        self._patches.setattr(ArmedAction, "count", self._only_if_used(ArmedAction.count))
+        self._patches.setattr(logging.Logger, "handle", self._only_if_used(logging.Logger.handle))
 
     def pytest_unconfigure(self):
         self._patches.undo()
@@ -51,11 +49,22 @@ class SharedBrokers:
             return (yield)
         with pytest.MonkeyPatch.context() as patches:
             patches.setattr(threading.current_thread(), _OWNER, fixturedef, raising=False)
-            value = self._values[fixturedef] = yield
+            value = yield
+        self._started.add(fixturedef)
         return value
 
+    def _only_if_used(self, method):
+        @wraps(method)
+        def call_if_used(*arguments):
+            if self._is_used(_current_owner()):
+                method(*arguments)
+
+        return call_if_used
+
     def _is_used(self, owner):
-        return owner not in self._values or (self._item.funcargs or {}).get(owner.argname) is self._values[owner]
+        # Unlike `funcargs`, the request also has the fixtures from `getfixturevalue`. It is false between tests.
+        request = getattr(self._item, "_request", None)
+        return owner not in self._started or (request and request._fixture_defs.get(owner.argname) is owner)
 
 
 def _current_owner():
