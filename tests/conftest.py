@@ -34,6 +34,7 @@ from tests.support.hung_tests import HungTests
 from tests.support.leaks import Leaks
 from tests.support.leftover_clients import LeftoverClients
 from tests.support.missing_packages import CassandraModule, skip_without
+from tests.support.own_process import OwnProcess
 from tests.support.parts import PARTS_BY_NAME, is_outside, select_part
 from tests.support.patience import patient_deadlines  # noqa: F401  a fixture
 from tests.support.scheduling import GroupScheduling, offer_groups_file, write_groups
@@ -70,8 +71,11 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     isolate(os.environ)
-    if config.getoption("--engine"):
-        use_engine(config.getoption("--engine"))
+    tier = tier_of_run(config)
+    options = [] if tier == "quick" else [f"--{tier}"]
+    if engine := config.getoption("--engine"):
+        use_engine(engine)
+        options.append(f"--engine={engine}")
     if os.environ.get(compiled.CHOOSE_BUILD) == "broker":
         if not compiled.is_broker_compiled():
             raise pytest.UsageError(compiled.describe_broker_form())
@@ -82,12 +86,13 @@ def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(LeftoverClients())
     config.pluginmanager.register(Leaks())
     config.pluginmanager.register(HungTests())
+    config.pluginmanager.register(OwnProcess(*options))
     configure_shards(config)
     start_spark_quickly()
     ApacheKafka.java_options = QUICK_START
     # Test records have old timestamps, so Kafka's retention must not run.
     ApacheKafka.usual_properties = {"log.initial.task.delay.ms": ONE_DAY_MS}
-    settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", tier_of_run(config)))
+    settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", tier))
 
 
 def pytest_configure_node(node: Any) -> None:

@@ -465,6 +465,7 @@ def test_cut_is_not_outdated_by_the_versions_that_follow_it(tmp_path, url, resto
         assert restored() == [b"before"] * 13
 
 
+@pytest.mark.own_process
 @pytest.mark.slow
 def test_memory_of_a_backup_and_a_restore_does_not_grow_with_the_data(tmp_path):
     block, names = random.Random(1).randbytes(1_000_000), itertools.count()

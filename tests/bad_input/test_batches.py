@@ -93,6 +93,7 @@ def test_only_decodable_batches_with_consecutive_offsets_are_accepted(batch):
         assert isinstance(verdict, ValidRecords) == (offsets == list(range(len(RECORDS)))), bit
 
 
+@pytest.mark.own_process
 @pytest.mark.parametrize("codec", [codec for codec in Compression if codec is not Compression.NONE])
 def test_decompression_bomb_is_rejected_within_the_memory_limit(codec, monkeypatch):
     opened_max = 4 * 1024 * 1024

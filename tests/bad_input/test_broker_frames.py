@@ -140,6 +140,7 @@ def test_invalid_length_field_closes_the_connection(raw, api_key, version, clien
     assert raw.is_closed()
 
 
+@pytest.mark.own_process
 def test_declared_frame_size_is_not_allocated_before_the_bytes_arrive(connect, bystander):
     connections = [connect() for _ in range(30)]
     bystander.ask(ApiVersionsRequest(), 0)

@@ -62,6 +62,7 @@ def test_random_bytes_raise_only_decode_error(case, data):
         decode_or_reject(message_class, version, buffer)
 
 
+@pytest.mark.own_process
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("bad_size", BAD_SIZES.values(), ids=BAD_SIZES)
 def test_impossible_size_allocates_no_memory(bad_size):

@@ -100,6 +100,7 @@ def test_frame_sent_byte_by_byte_is_reassembled(run):
     run(story())
 
 
+@pytest.mark.own_process
 def test_declared_size_without_bytes_holds_little_memory(run):
     async def story():
         async with serving() as served:

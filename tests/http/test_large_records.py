@@ -40,6 +40,7 @@ def test_only_large_binary_data_that_is_valid_utf8_is_read_as_base64(broker, htt
     assert is_right  # pytest would take long to print the difference
 
 
+@pytest.mark.own_process
 @pytest.mark.parametrize("page", ["", "/record?partition=0&offset=0"])
 def test_console_page_does_not_keep_its_record_until_the_next_collection(broker, http, topic, page):
     write(broker, topic, NewRecord(b"x" * LARGE))

@@ -255,6 +255,7 @@ def test_connections_beyond_the_limit_get_503():
             assert third.recv(12) == b"HTTP/1.1 503"
 
 
+@pytest.mark.own_process
 @pytest.mark.slow
 def test_stream_that_is_not_read_uses_little_memory_and_is_disconnected(broker, http, topic, monkeypatch):
     for _ in range(100):

@@ -22,8 +22,8 @@ def peak_bytes():
 def allocated_bytes(work):
     """Return the peak Python allocation of `work`, which runs twice and must be repeatable.
 
-    The smaller peak is used, because `tracemalloc` also sees threads left by other tests and the occasional growth of
-    the interpreter's tables. The work's own memory appears in both runs.
+    The smaller peak is used, because `tracemalloc` also sees first imports and the occasional growth of the
+    interpreter's tables. The work's own memory appears in both runs.
     """
     peaks = []
     for _ in range(2):

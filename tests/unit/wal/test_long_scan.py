@@ -32,6 +32,7 @@ class LongLog(MemoryBackend):
             yield StoredRecord(offset, encode_log_key(LogKey(1, offset % 2, offset // 2 + 1)), b"\x00x")
 
 
+@pytest.mark.own_process
 @pytest.mark.slow
 async def test_scan_of_many_small_entries_uses_constant_memory():
     loop = asyncio.get_running_loop()

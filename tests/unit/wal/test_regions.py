@@ -347,6 +347,7 @@ def test_abandoned_blocking_scan_releases_its_position(backend):
         assert region.stats().reader_offsets == ()
 
 
+@pytest.mark.own_process
 def test_failed_blocking_open_leaves_no_thread():
     before = threading.active_count()
 

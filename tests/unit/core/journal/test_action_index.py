@@ -3,6 +3,7 @@
 import tracemalloc
 from zlib import crc32
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -50,6 +51,7 @@ def test_limit_and_pointer_drop_the_oldest_chunks():
     assert list(limited.offsets("a", 0, 100)) == list(range(limited.start, 100)) == list(range(90, 100))
 
 
+@pytest.mark.own_process
 def test_action_takes_less_than_nine_bytes():
     tracemalloc.start()
     try:
@@ -59,6 +61,5 @@ def test_action_takes_less_than_nine_bytes():
         snapshot = tracemalloc.take_snapshot()
     finally:
         tracemalloc.stop()
-    # The threads of other tests' brokers allocate too, so only this file and the core's journal code count.
     own = snapshot.filter_traces([tracemalloc.Filter(True, "*/core/journal/*")])
     assert CHUNK_ACTIONS < sum(trace.size for trace in own.traces) < 9 * CHUNK_ACTIONS

@@ -10,6 +10,7 @@ from exactlog.core.text.json_values import Arrays, JsonSplitter
 from tests.support.memory_peak import allocated_bytes
 
 
+@pytest.mark.own_process
 def test_large_unfinished_element_is_not_built_and_is_returned_when_it_ends():
     chunk = "[]," * 400_000
     splitter = JsonSplitter(Arrays.ALL)
@@ -36,6 +37,7 @@ def split(text, arrays, size):
         return str(error).partition(" is not valid JSON")[0]
 
 
+@pytest.mark.own_process
 @pytest.mark.parametrize("arrays", [Arrays.DOCUMENT, Arrays.MULTILINE])
 @pytest.mark.parametrize(("end", "is_valid"), [("1]", True), ("1]\n2\n", True), ("?]\n", False), ("", False)])
 def test_large_value_is_not_built_when_it_ends(arrays, end, is_valid, monkeypatch):

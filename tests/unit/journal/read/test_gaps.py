@@ -71,6 +71,7 @@ async def test_journal_with_huge_gaps_is_read_deleted_and_purged(log_url, store,
         assert (await journal.append(["anew"])).seq_nr == 1
 
 
+@pytest.mark.own_process
 @settings(suppress_health_check=[HealthCheck.too_slow])
 @given(seq_nrs=st.lists(st.integers(1, SEQ_NR_MAX), min_size=1, max_size=6, unique=True).map(sorted))
 def test_cost_depends_on_event_count_not_seq_nrs(seq_nrs):

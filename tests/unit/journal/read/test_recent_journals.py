@@ -149,6 +149,7 @@ async def test_events_leave_the_cache_of_an_idle_process(journals, journal, monk
     assert await add(journal) == [1, 2]
 
 
+@pytest.mark.own_process
 @pytest.mark.parametrize(
     "events", [[1], [1] * 20, ["\N{GRINNING FACE}" * 1_000], [Envelope(1, frozenset({"paid", "card"}))] * 5]
 )

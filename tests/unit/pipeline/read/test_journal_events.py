@@ -301,6 +301,7 @@ def test_unsupported_read_is_rejected_with_advice(options, is_stream, advice):
     assert advice in caught.value.hint
 
 
+@pytest.mark.own_process
 def test_outcomes_need_no_memory_for_appends_that_took_effect():
     def peak(count):
         records = [append(offset, offset + 1) for offset in range(count)]

@@ -26,6 +26,7 @@ def shuffled_pieces():
     return ((position, piece_at(position)) for position in random.Random(0).sample(range(COUNT), COUNT))
 
 
+@pytest.mark.own_process
 def test_pieces_beyond_the_memory_limit_return_in_order_and_leave_no_file(tmp_path, monkeypatch):
     monkeypatch.setenv("SPARK_LOCAL_DIRS", f"{tmp_path / 'missing'},{tmp_path}")
     tracemalloc.start()

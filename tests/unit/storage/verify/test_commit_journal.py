@@ -303,6 +303,7 @@ def test_single_partition_report_includes_a_corrupt_commit_journal():
     assert report.damage == 1
 
 
+@pytest.mark.own_process
 @pytest.mark.slow
 def test_commit_journal_verification_uses_bounded_memory(tmp_path, monkeypatch):
     """The commit journal holds 24 MB that are all missing from the segment, as after a power cut."""

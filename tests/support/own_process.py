@@ -1,0 +1,55 @@
+"""Runs each test that is marked `own_process` in a new process, where it is the only test.
+
+A test process keeps the shared brokers of earlier tests. Even an idle broker starts threads and allocates memory, for
+example when a transaction expires. A test that measures the whole process would count that as its own.
+"""
+
+import os
+import re
+import subprocess
+import sys
+import tempfile
+import tracemalloc
+
+import pytest
+
+_IS_OWN = "EXACTLOG_TEST_HAS_OWN_PROCESS"
+
+
+class OwnProcess:
+    """A pytest plugin. `options` are given to each new process."""
+
+    def __init__(self, *options):
+        self._options = options
+        self._is_own = os.environ.pop(_IS_OWN, None) is not None
+
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_pyfunc_call(self, pyfuncitem):
+        if self._is_own or not pyfuncitem.get_closest_marker("own_process"):
+            return None
+        command = [sys.executable, "-m", "pytest", pyfuncitem.nodeid, "-p", "no:cacheprovider", *self._options]
+        with tempfile.TemporaryDirectory() as folder:
+            done = subprocess.run(
+                [*command, "--color=no", f"--basetemp={folder}"],
+                cwd=pyfuncitem.config.rootpath,
+                env=os.environ | {_IS_OWN: "1"},
+                capture_output=True,
+                text=True,
+                check=False,
+            )
+        if done.returncode != 0:
+            pytest.fail(done.stdout + done.stderr, pytrace=False)
+        if not re.search(r"= 1 passed\b", done.stdout):
+            pytest.skip(done.stdout)
+        return True
+
+    @pytest.hookimpl(wrapper=True)
+    def pytest_runtest_call(self):
+        with pytest.MonkeyPatch.context() as patches:
+            if not self._is_own:
+                patches.setattr(tracemalloc, "start", _reject_tracing)
+            return (yield)
+
+
+def _reject_tracing(*_):
+    pytest.fail("tracemalloc also counts the brokers of other tests. Mark this test `own_process`.")
