@@ -19,6 +19,7 @@ from demo.environment import isolate
 from exactlog import compiled
 from exactlog.cli.commands.serve import COMPILED_THROW_WARNING
 from exactlog.cli.process_memory import collect_rarely
+from exactlog.testing import Broker, pytest_plugin
 from tests.peers import PROJECT
 from tests.peers.apache_cassandra import ApacheCassandra, cassandra_jars
 from tests.peers.apache_kafka import ApacheKafka, kafka_jars
@@ -185,6 +186,15 @@ def pytest_runtest_makereport(
 @pytest.fixture(scope="session")
 def exactlog_options() -> dict[str, Any]:
     return {"config": CHECKS_REPLICAS}
+
+
+@pytest.fixture(scope="module")
+def exactlog_broker(request: pytest.FixtureRequest) -> Iterator[Broker]:
+    """The plugin's shared broker, but only for one test file.
+
+    No broker may outlive its file. An idle one still writes, so it would run into the patches of unrelated tests.
+    """
+    yield from pytest_plugin.exactlog_broker.__wrapped__(request)
 
 
 @pytest.fixture

@@ -7,7 +7,7 @@ from exactlog.testing.faults import armed
 from tests.support.raw_client import RawClient, frame
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def shared():
     with Broker(config={"in.memory": True}) as broker:
         yield broker

@@ -17,9 +17,9 @@ CHECKS_REPLICAS = {"replication.factor.check.enable": True}
 """Makes a test broker reject too many replicas, as a server and Apache Kafka do."""
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def broker():
-    """A shared broker. It runs in memory, because the many tests that use it check only its responses."""
+    """The broker of one test file. It runs in memory, because the tests that use it check only its responses."""
     with Broker(config={"in.memory": True, **NO_RETENTION, **CHECKS_REPLICAS}) as running:
         yield running
 
@@ -50,7 +50,7 @@ def topic(raw):
     return raw.create_topic()
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def exactlog_broker():
     """Overrides the plugin's broker with one that has no retention, for tests that advance its clock."""
     with Broker(config=NO_RETENTION | CHECKS_REPLICAS) as running:

@@ -1,7 +1,7 @@
 """Runs each test that is marked `own_process` in a new process, where it is the only test.
 
-A test process keeps the shared brokers of earlier tests. Even an idle broker starts threads and allocates memory, for
-example when a transaction expires. A test that measures the whole process would count that as its own.
+A test process keeps threads of earlier tests, such as those of Spark or of the file's shared broker. Even an idle
+broker starts threads and allocates memory. A test that measures the whole process would count that as its own.
 """
 
 import os
@@ -52,4 +52,4 @@ class OwnProcess:
 
 
 def _reject_tracing(*_):
-    pytest.fail("tracemalloc also counts the brokers of other tests. Mark this test `own_process`.")
+    pytest.fail("tracemalloc also counts the threads of other tests. Mark this test `own_process`.")

@@ -13,8 +13,8 @@ import pytest
 
 from exactlog.storage.fault_points import ArmedAction
 
-_OWNER = "session_fixture"
-"""The attribute of a thread that names the session fixture that started it, directly or through other threads."""
+_OWNER = "shared_fixture"
+"""The attribute of a thread that names the shared fixture that started it, directly or through other threads."""
 
 
 class SharedBrokers:
@@ -45,8 +45,9 @@ class SharedBrokers:
 
     @pytest.hookimpl(wrapper=True)
     def pytest_fixture_setup(self, fixturedef):
-        if fixturedef.scope != "session":
+        if fixturedef.scope == "function":
             return (yield)
+        self._started.discard(fixturedef)  # an earlier file may have started and ended it
         with pytest.MonkeyPatch.context() as patches:
             patches.setattr(threading.current_thread(), _OWNER, fixturedef, raising=False)
             value = yield

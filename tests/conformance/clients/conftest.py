@@ -69,9 +69,9 @@ def bootstrap_servers(request, broker_name):
     return request.getfixturevalue(fixture).bootstrap_servers
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def open_clients():
-    """Open adapters and cache them for the session, because a client program takes about a second to start."""
+    """Open adapters and cache them for the file, because a client program takes about a second to start."""
     with contextlib.ExitStack() as stack:
         opened = {}
 
