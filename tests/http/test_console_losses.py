@@ -198,7 +198,7 @@ def test_retention_forecast_reports_a_delay_without_records_and_an_unknown_delay
         forecast = lambda client: forecast_retention(client, topic, {"retention.ms": "600000"})  # noqa: E731
         return " ".join(describe_forecast(with_client(broker.bootstrap_servers, forecast)))
 
-    run_once(http, shop(broker), lambda: len(http.get("groups/shop").json["offsets"]) == 2)
+    run_once(http, shop(broker))
     assert "Group shop can lose new records" in report("shop-timeouts")
     assert "shop " not in report("shop-orders")
 

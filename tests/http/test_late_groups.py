@@ -89,9 +89,14 @@ def is_reported(http, group="shop"):
     return waiting(http, group).get(f"{group}-timeouts", {}).get("delay_ms") is not None
 
 
+def has_committed(http):
+    """Return whether each partition has an offset. The list also has assigned partitions without one."""
+    return {each["committed_offset"] is not None for each in http.get("groups/shop").json["offsets"]} == {True}
+
+
 def run_once(http, processor, done=lambda: True):
     with running(processor):
-        wait_until(lambda: is_reported(http) and done())
+        wait_until(lambda: is_reported(http) and has_committed(http) and done())
 
 
 def check_command_agrees(broker, http):
@@ -109,11 +114,7 @@ def test_timeout_is_late_five_minutes_after_it_is_due_although_its_worker_has_go
     transact(broker, "aborted", "shop-timeouts", "not a timeout", end="abort")
     sent_ms = produce(broker, "shop-timeouts", ago_min=1)
     produce(broker, "shop-timeouts")
-    run_once(
-        http,
-        processor,
-        lambda: any(each["committed_offset"] is not None for each in http.get("groups/shop").json["offsets"]),
-    )
+    run_once(http, processor)
     row = waiting(http)["shop-timeouts"]
     assert (row["kind"], row["unread"], row["next_due_ms"]) == ("delayed", 2, sent_ms + 30 * MINUTE_MS)
 
@@ -265,7 +266,7 @@ def test_sorting_by_state_finds_a_late_group_whose_worker_has_gone(broker, http,
 
 @in_browser
 def test_pages_say_that_a_delay_without_a_report_is_unknown(broker, http, page, expect):
-    run_once(http, shop(broker), lambda: len(http.get("groups/shop").json["offsets"]) == 2)
+    run_once(http, shop(broker))
     produce(broker, "shop-timeouts")
     broker.restart()
 
