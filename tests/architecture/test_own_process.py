@@ -26,7 +26,7 @@ def test_marked(thread_count):
 
 @pytest.mark.own_process
 def test_skipped():
-    pytest.skip()
+    pytest.skip("no reason")
 
 def test_unmarked():
     tracemalloc.start()
@@ -50,4 +50,5 @@ def test_marked_test_runs_alone_and_an_unmarked_one_cannot_trace_memory(tmp_path
         ("test_unmarked", "FAILED"),
     ], done.stdout + done.stderr
     assert "assert 1 == 2" in done.stdout
+    assert "SKIPPED (no reason)" in done.stdout
     assert "Mark this test `own_process`" in done.stdout

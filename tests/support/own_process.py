@@ -30,7 +30,7 @@ class OwnProcess:
         command = [sys.executable, "-m", "pytest", pyfuncitem.nodeid, "-p", "no:cacheprovider", *self._options]
         with tempfile.TemporaryDirectory() as folder:
             done = subprocess.run(
-                [*command, "--color=no", f"--basetemp={folder}"],
+                [*command, "-rs", "--color=no", f"--basetemp={folder}"],
                 cwd=pyfuncitem.config.rootpath,
                 env=os.environ | {_IS_OWN: "1"},
                 capture_output=True,
@@ -39,8 +39,9 @@ class OwnProcess:
             )
         if done.returncode != 0:
             pytest.fail(done.stdout + done.stderr, pytrace=False)
-        if not re.search(r"= 1 passed\b", done.stdout):
-            pytest.skip(done.stdout)
+        if skipped := re.search(r"^SKIPPED \[1\] \S+ (.*)", done.stdout, re.MULTILINE):
+            pytest.skip(skipped[1])
+        assert re.search(r"= 1 passed\b", done.stdout), done.stdout
         return True
 
     @pytest.hookimpl(wrapper=True)
